@@ -96,7 +96,7 @@ impl Siblings {
         };
         let roster = Arc::clone(&roster.borrow());
         // The address of a joining node may be mistyped.
-        let joined = roster.members.iter();
+        let joined = roster.nodes.iter();
         let joined = joined.filter(|(_, member)| member.state != NodeState::Joining);
         let nodes = joined.map(|(id, member)| Sibling {
             id: *id,
@@ -150,7 +150,7 @@ fn is_member_host(node: &Node, host: &str) -> bool {
     let roster = node.roster();
     let roster = roster.borrow();
     let mut apis = roster
-        .members
+        .nodes
         .iter()
         .filter(|(id, it)| **id == node.id() || it.state != NodeState::Joining)
         .filter_map(|(_, it)| Host::parse(&it.api));

@@ -143,12 +143,12 @@ pub async fn overview(
     let status = app.node.status();
     let erasures = erasures(&app);
     let erasure = |id: u64| erasures.iter().find(|(node, _)| *node == id);
-    let nodes = status.members.iter().map(|member| NodeView {
-        erasures_pending: erasure(member.member.node).map(|(_, it)| it.pending),
-        id: member.member.node,
-        api: &member.member.api,
-        peer: &member.member.peer,
-        zone: member.member.zone.as_deref(),
+    let nodes = status.nodes.iter().map(|member| NodeView {
+        erasures_pending: erasure(member.record.node).map(|(_, it)| it.pending),
+        id: member.record.node,
+        api: &member.record.api,
+        peer: &member.record.peer,
+        zone: member.record.zone.as_deref(),
         up: member.up,
         state: match member.state {
             NodeState::Joining => "joining",

@@ -55,7 +55,7 @@ pub fn in_file(config: &Config, own: u64) -> Vec<Contact> {
 /// Adds the members of a stored roster, and drops the nodes that it records as removed.
 pub fn with_stored(mut known: Vec<Contact>, roster: &Roster, own: u64) -> Vec<Contact> {
     known.retain(|contact| !roster.removed.contains(&contact.id));
-    let joined = roster.members.iter();
+    let joined = roster.nodes.iter();
     let joined = joined.filter(|(_, member)| member.state != NodeState::Joining);
     with_members(known, joined.map(|(id, it)| (*id, it.api.as_str())), own)
 }

@@ -35,9 +35,9 @@ use std::time::Duration;
 
 use accord_raft::Encryption;
 use accord_raft::Hibernation;
-use accord_raft::Member;
 use accord_raft::MoveOptions;
 use accord_raft::NodeOptions;
+use accord_raft::NodeRecord;
 use accord_raft::SnapshotPolicy;
 use accord_raft::Timing;
 
@@ -209,7 +209,7 @@ impl Config {
         NodeOptions {
             cluster: self.cluster.clone(),
             node: own.id,
-            members: self.nodes.iter().map(member).collect(),
+            nodes: self.nodes.iter().map(member).collect(),
             replication: self.replication,
             join: false,
             moves: self.moves,
@@ -251,8 +251,8 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-fn member(node: &NodeConfig) -> Member {
-    Member {
+fn member(node: &NodeConfig) -> NodeRecord {
+    NodeRecord {
         api: node.api.clone(),
         node: node.id,
         peer: node.peer.clone(),

@@ -125,7 +125,7 @@ impl Presence {
             tokio::select! {
                 () = sending => {}
                 // The sender lives as long as `node`.
-                _ = changes.wait_for(|roster| roster.members.keys().ne(&members)) => {}
+                _ = changes.wait_for(|roster| roster.nodes.keys().ne(&members)) => {}
             }
         }
     }

@@ -43,7 +43,7 @@ fn a_forbidden_name_in_code_is_found_with_its_line() {
         &["raft/cluster/src/a.rs:1 names `openraft`"],
     );
     check(
-        "raft/cluster/src/peer/a.rs",
+        "raft/cluster/src/node/peer/a.rs",
         "use crate::services::Services;",
         &[],
     );

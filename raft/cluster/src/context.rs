@@ -19,11 +19,11 @@ use tokio::time::Instant;
 
 use crate::api::Delivery;
 use crate::api::NodeOptions;
-use crate::clocks::Clocks;
-use crate::disk_space::known::SpaceReports;
-use crate::leadership::half_linked::HalfLinked;
-use crate::members::Members;
-use crate::vitals::board::ReportTable;
+use crate::health::clocks::Clocks;
+use crate::health::disk_space::SpaceReports;
+use crate::health::half_linked::HalfLinked;
+use crate::health::vitals::ReportTable;
+use crate::roster::LocalRoster;
 
 pub(crate) struct Context {
     pub(crate) options: NodeOptions,
@@ -35,7 +35,7 @@ pub(crate) struct Context {
     pub(crate) vitals: ReportTable,
     pub(crate) stopping: watch::Sender<bool>,
     pub(crate) draining: watch::Sender<bool>,
-    pub(crate) members: Members,
+    pub(crate) roster: LocalRoster,
     started: Instant,
     /// The schedule that aligns periodic work.
     beat: Beat,
@@ -45,7 +45,7 @@ impl Context {
     pub(crate) fn new(
         options: NodeOptions,
         store: Store,
-        members: Members,
+        roster: LocalRoster,
         delivery: Arc<dyn Delivery>,
     ) -> Arc<Context> {
         Arc::new(Context {
@@ -58,14 +58,14 @@ impl Context {
             vitals: ReportTable::default(),
             stopping: watch::Sender::new(false),
             draining: watch::Sender::new(false),
-            members,
+            roster,
             started: Instant::now(),
             beat: Beat::process_wide().unwrap_or_else(|| Beat::new(Instant::now())),
         })
     }
 
     pub(crate) fn transport(&self) -> Option<&Transport> {
-        self.members.transport()
+        self.roster.transport()
     }
 
     /// Returns a reader for the locally applied directory rows. It works even if the directory's replica is
@@ -81,14 +81,14 @@ impl Context {
     /// Returns all nodes that may vote, sorted by id. A joining node is not among them, so that a node that never
     /// starts blocks nothing.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        self.members
+        self.roster
             .view()
             .nodes(|state| state != NodeState::Joining)
     }
 
     /// Returns the number of replicas that each channel should have.
     pub(crate) fn replication(&self) -> usize {
-        self.members.view().replication as usize
+        self.roster.view().replication as usize
     }
 
     pub(crate) fn peer(&self, node: NodeId) -> Option<Peer> {

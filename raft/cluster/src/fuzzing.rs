@@ -18,27 +18,27 @@ use accord_machine::encode_part;
 use accord_machine::testing::Replicas;
 use accord_transport::fuzzing::assert_round_trip;
 
-use crate::agenda;
 use crate::api::*;
-use crate::backup;
-use crate::erasure;
-use crate::feed::wire::FeedRequest;
-use crate::feed::wire::FollowRequest;
-use crate::feed::wire::Update;
-use crate::group::submit::Submitted;
-use crate::heads;
-use crate::hibernation;
-use crate::members;
-use crate::messages::ReadRequest;
-use crate::messages::decode_response;
-use crate::messages::encode_response;
-use crate::moves;
-use crate::query;
-use crate::query::QueryRequest;
-use crate::recovery::survivors;
-use crate::retention::preview;
-use crate::status::StatusResponse;
-use crate::vitals::report::Report;
+use crate::controllers::backup;
+use crate::controllers::erasure;
+use crate::controllers::moves;
+use crate::controllers::retention::preview;
+use crate::groups::group::submit::Submitted;
+use crate::groups::heads;
+use crate::groups::recovery::survivors;
+use crate::health::vitals::report::Report;
+use crate::roster;
+use crate::rpc::agenda;
+use crate::rpc::feed::FeedRequest;
+use crate::rpc::feed::FollowRequest;
+use crate::rpc::feed::Update;
+use crate::rpc::hibernation;
+use crate::rpc::messages::ReadRequest;
+use crate::rpc::messages::decode_response;
+use crate::rpc::messages::encode_response;
+use crate::rpc::query;
+use crate::rpc::query::QueryRequest;
+use crate::rpc::status::StatusResponse;
 
 /// The number of times that a batch is applied. The second round exercises deduplication.
 const ROUNDS: usize = 2;
@@ -118,7 +118,7 @@ pub fn peer_body(bytes: &[u8]) {
         33 => move_body::<moves::wire::Advance>(body),
         34 => move_body::<moves::wire::Step>(body),
         35 => move_body::<moves::wire::Report>(body),
-        36 => members::fuzz_fingerprint(body),
+        36 => roster::fuzz_fingerprint(body),
         37 => backup_body::<backup::wire::Reports>(body),
         38 => backup_body::<backup::wire::Read>(body),
         39 => backup_body::<backup::wire::Piece>(body),
@@ -156,13 +156,11 @@ pub fn peer_body(bytes: &[u8]) {
         19 => hibernation::fuzzing::caught_up(body),
         20 => hibernation::fuzzing::groups(body),
         21 => hibernation::fuzzing::positions(body),
-        22 => assert_round_trip(body, agenda::wire::Request::decode, |request| {
-            request.encode()
-        }),
+        22 => assert_round_trip(body, agenda::Request::decode, |request| request.encode()),
         23 => assert_round_trip(
             body,
-            |bytes| Ok::<_, ()>(agenda::wire::decode_response(bytes)),
-            agenda::wire::encode_response,
+            |bytes| Ok::<_, ()>(agenda::decode_response(bytes)),
+            agenda::encode_response,
         ),
         24 => assert_round_trip(body, QueryRequest::decode, |request| request.encode()),
         25 => assert_round_trip(body, FollowRequest::decode, |request| request.encode()),
@@ -316,17 +314,17 @@ mod tests {
             (
                 22,
                 "agenda",
-                agenda::wire::Request::new(
+                agenda::Request::new(
                     group,
                     Consistency::Stale,
-                    agenda::wire::AgendaQuery::Job { id: [7; 16] },
+                    agenda::AgendaQuery::Job { id: [7; 16] },
                 )
                 .encode(),
             ),
             (
                 23,
                 "no_agenda",
-                agenda::wire::encode_response(Err(ReadError::NoLeader)),
+                agenda::encode_response(Err(ReadError::NoLeader)),
             ),
             (
                 28,

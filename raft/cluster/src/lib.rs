@@ -14,49 +14,25 @@
 //! `node` serves this process's clients, and `peer` serves other nodes. A group does not depend on other
 //! groups, elections or hibernation; it reaches them only through the trait in `group/host.rs`.
 
-mod agenda;
 mod api;
-pub mod backup;
 mod budget;
-mod clocks;
 mod context;
-mod deletion;
-mod disk_space;
-mod elections;
-mod erasure;
-mod feed;
-mod format;
+mod controllers;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod group;
 mod groups;
-mod heads;
-mod hibernation;
-mod history;
-mod kind;
-mod leadership;
-mod members;
-mod memory;
-mod messages;
-mod moves;
+mod health;
 mod node;
-mod peer;
+mod offline;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 #[cfg(feature = "sim")]
 mod planted_membership;
-mod query;
-mod readmission;
-mod recovery;
-pub mod restore;
-mod retention;
-mod sequence;
-mod services;
+mod roster;
+mod rpc;
 #[cfg(feature = "sim")]
 pub mod sim;
-mod status;
-mod vitals;
 mod witness;
 
 pub use accord_machine as machine;
@@ -74,15 +50,18 @@ pub use accord_storage::OpenError;
 pub use accord_storage::check_data_dir;
 pub use accord_transport::NodeId;
 pub use accord_transport::{Encryption, Stream};
+pub use api::format::nodes as nodes_named;
+pub use api::memory::Memory;
 pub use api::*;
 pub use budget::Budget;
 pub use budget::Reservation;
 pub use budget::memory_of;
-pub use erasure::ErasureStatus;
-pub use format::nodes as nodes_named;
-pub use heads::ChannelHead;
-pub use heads::Heads;
-pub use memory::Memory;
+pub use controllers::backup;
+pub use controllers::erasure::ErasureStatus;
+pub use controllers::recovery::plan::LostChannel;
+pub use controllers::retention::preview::RetentionPreview;
+pub use groups::heads::ChannelHead;
+pub use groups::heads::Heads;
 pub use node::Node;
 pub use node::NotReady;
 pub use node::RepairError;
@@ -92,16 +71,15 @@ pub use node::change::PendingChange;
 pub use node::pending::Pending;
 pub use node::pending::PostResult;
 pub use node::state::{TransactResult, TransactionDraft};
-pub use recovery::command::OldData;
-pub use recovery::command::RejoinOptions;
-pub use recovery::command::Rejoined;
-pub use recovery::command::rejoin;
-pub use recovery::holdings::StoredChannel;
-pub use recovery::holdings::holdings;
-pub use recovery::plan::LostChannel;
-pub use recovery::recover::Inventory;
-pub use recovery::recover::RecoverError;
-pub use recovery::recover::RecoverOptions;
-pub use recovery::recover::Recoverable;
-pub use retention::preview::RetentionPreview;
+pub use offline::holdings::StoredChannel;
+pub use offline::holdings::holdings;
+pub use offline::recover::Inventory;
+pub use offline::recover::RecoverError;
+pub use offline::recover::RecoverOptions;
+pub use offline::recover::Recoverable;
+pub use offline::rejoin::OldData;
+pub use offline::rejoin::RejoinOptions;
+pub use offline::rejoin::Rejoined;
+pub use offline::rejoin::rejoin;
+pub use offline::restore;
 pub use witness::ChannelEra;

@@ -28,8 +28,8 @@ use accord_machine as machine;
 use accord_transport::NodeId;
 
 use crate::Node;
-use crate::group::GroupHandle;
-use crate::group::Replica;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::Replica;
 
 /// Starts a simulation on this thread, in this crate and its dependencies.
 pub fn begin(seed: u64) {
@@ -76,7 +76,7 @@ impl Node {
     /// Transfers a group's leadership, whether or not the successor is up.
     pub async fn hand_over(&self, group: u64, successor: u64) {
         let group = self.groups().get(GroupId(group));
-        crate::leadership::transfer::hand_over(group, vec![successor]).await;
+        crate::controllers::leadership::hand_over(group, vec![successor]).await;
     }
 
     /// Drops all groups, as a process exit would. A node's components form reference cycles, which would leak

@@ -28,10 +28,10 @@ pub async fn kill(
     request: HeaderMap,
 ) -> HandlerResult {
     let (supervisor, node) = (admit(&app, &request)?, member(&app, node)?);
-    let members = app.node.status().members;
+    let members = app.node.status().nodes;
     let others = members
         .iter()
-        .filter(|other| other.up && other.member.node != node);
+        .filter(|other| other.up && other.record.node != node);
     if others.count() < running_min(members.len(), app.access.config.is_open()) {
         let detail = format!("Node {node} stays up: the page needs it to restart the other nodes.");
         return Err(Problem::new(Kind::FORBIDDEN, detail));
@@ -78,7 +78,7 @@ pub fn admit(app: &App, request: &HeaderMap) -> Result<Supervisor, Problem> {
 
 fn member(app: &App, node: NodeInPath) -> Result<u64, Problem> {
     match node {
-        Ok(Path(id)) if app.roster().members.contains_key(&id) => Ok(id),
+        Ok(Path(id)) if app.roster().nodes.contains_key(&id) => Ok(id),
         _ => Err(Problem::bad_request(
             "The cluster has no node with this id.",
         )),

@@ -35,7 +35,7 @@ pub async fn add(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResu
     let supervisor = dev::admit(&app, &request)?;
     let refusal = |detail: String| Problem::new(membership::IMPOSSIBLE_CHANGE, detail);
     let (roster, own) = (app.roster(), app.node.id());
-    if roster.members.len() >= usize::from(NODES_MAX) {
+    if roster.nodes.len() >= usize::from(NODES_MAX) {
         return Err(refusal(format!(
             "A local cluster has at most {NODES_MAX} nodes."
         )));
@@ -97,11 +97,11 @@ async fn report_removal(
 
 /// Returns free client and peer addresses on the hosts of node `own`. Where possible, ports rise with the ids.
 fn free_addresses(roster: &Roster, own: u64) -> Option<(String, String)> {
-    let model = roster.members.get(&own)?;
-    let highest = roster.members.keys().chain(&roster.removed).max()?;
+    let model = roster.nodes.get(&own)?;
+    let highest = roster.nodes.keys().chain(&roster.removed).max()?;
     let step = u16::try_from(highest - own + 1).unwrap_or(1);
     // The ports of a killed node can be bound, but it needs them again.
-    let members = roster.members.values();
+    let members = roster.nodes.values();
     let addresses = members.flat_map(|member| [&member.api, &member.peer]);
     let mut taken: Vec<u16> = addresses.filter_map(|it| Some(split(it)?.1)).collect();
     let mut after = |address: &str| {

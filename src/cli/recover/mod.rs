@@ -110,7 +110,7 @@ fn describe_consequences(others: &[u64]) -> String {
 /// Warns of each node that has another address in the stored roster than in the file.
 fn describe_unchecked(contacts: &[Contact], stored: &Roster) -> String {
     let warnings = contacts.iter().filter_map(|Contact { id, api }| {
-        let recorded = &stored.members.get(id).filter(|it| it.api != *api)?.api;
+        let recorded = &stored.nodes.get(id).filter(|it| it.api != *api)?.api;
         Some(format!(
             "Node {id} was checked at {api}, as in the file, but this copy last knew it at {recorded:?}. Unless this \
              is a drill, make sure that it does not run there.\n"
@@ -122,7 +122,7 @@ fn describe_unchecked(contacts: &[Contact], stored: &Roster) -> String {
 /// Warns of each node that only the stored roster lists.
 fn describe_unlisted(config: &Config, stored: &Roster) -> String {
     let is_unlisted = |id: &u64| config.nodes.iter().all(|node| node.id != *id);
-    let unlisted = stored.members.iter().filter(|(id, _)| is_unlisted(id));
+    let unlisted = stored.nodes.iter().filter(|(id, _)| is_unlisted(id));
     let warnings = unlisted.map(|(id, member)| {
         format!(
             "Node {id} is not in the file, so this node will connect to it at {:?}. If this is a drill, first list it \

@@ -6,7 +6,7 @@ use accord_machine::directory::Channel;
 use accord_transport::NodeId;
 
 use super::WriteError;
-use crate::format;
+use crate::api::format;
 
 pub use accord_machine::directory::roster::ClusterChange;
 pub use accord_machine::directory::roster::ClusterRejection;

@@ -25,8 +25,8 @@ use crate::api::Page;
 use crate::api::ReadError;
 use crate::api::Server;
 use crate::api::storage_error;
-use crate::group::GroupHandle;
-use crate::group::Replica;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::Replica;
 
 /// The maximum number of items in one page of a list.
 const PAGE_MAX: usize = 1_000;
@@ -124,7 +124,7 @@ impl Groups {
 
     /// Runs `get` locally, and after a miss again with linearizable consistency. A miss may be a record that
     /// another node has just created. A hit may be a record that was deleted while this node was unreachable;
-    /// its group then has no quorum ([`crate::deletion::confirm`]).
+    /// its group then has no quorum ([`crate::controllers::deletion::confirm`]).
     async fn find<T>(
         &self,
         get: impl Fn(&accord_consensus::GroupRows) -> Result<Option<T>, ReadError>,
@@ -220,13 +220,13 @@ impl Groups {
         if roster.as_ref().is_some_and(|roster| roster.is_managed) {
             return true;
         }
-        let wanted = Some(self.ctx.members.configured_replication());
+        let wanted = Some(self.ctx.roster.configured_replication());
         let replication = directory::replication(&replica.rows).ok();
         let nodes = directory::nodes(&replica.rows).unwrap_or_default();
         let mut known: Vec<_> = nodes.into_iter().map(|node| (node.id, node.zone)).collect();
-        let members = self.ctx.options.members.iter();
-        let mut configured: Vec<_> = members
-            .map(|member| (member.node, member.zone.clone()))
+        let nodes = self.ctx.options.nodes.iter();
+        let mut configured: Vec<_> = nodes
+            .map(|record| (record.node, record.zone.clone()))
             .collect();
         if roster.is_some() {
             // The roster decides which nodes exist.
@@ -251,11 +251,11 @@ impl Groups {
 
     /// Builds the command that records the configured nodes in the directory.
     pub(crate) fn set_nodes(&self) -> EncodedCommand {
-        let members = self.ctx.options.members.iter();
+        let nodes = self.ctx.options.nodes.iter();
         directory::SetNodes {
-            replication: self.ctx.members.configured_replication(),
-            nodes: members
-                .map(|member| (member.node, member.zone.as_deref()))
+            replication: self.ctx.roster.configured_replication(),
+            nodes: nodes
+                .map(|record| (record.node, record.zone.as_deref()))
                 .collect(),
         }
         .to_command()

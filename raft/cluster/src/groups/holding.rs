@@ -13,9 +13,9 @@ use tokio::sync::oneshot;
 use super::Groups;
 use crate::api::ReadError;
 use crate::api::storage_error;
-use crate::group::GroupHandle;
-use crate::group::Replica;
-use crate::kind;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::Replica;
+use crate::rpc::kind;
 
 /// The delay before another attempt to release a replica that a request still holds.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -1,10 +1,23 @@
 //! All groups of a node: the registry of awake groups, the opening of replicas, and directory lookups.
 
+pub(crate) mod agenda;
 pub(crate) mod directory;
+pub(crate) mod disk_space;
+pub(crate) mod elections;
+pub(crate) mod feed;
+pub(crate) mod group;
+pub(crate) mod heads;
+pub(crate) mod history;
 pub(crate) mod holding;
+pub(crate) mod leadership;
 mod open;
 pub(crate) mod openings;
+pub(crate) mod positions;
+pub(crate) mod readmission;
+pub(crate) mod recovery;
 pub(crate) mod registry;
+pub(crate) mod timers;
+pub(crate) mod unopened_head;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,22 +36,22 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::agenda::timers::Timers;
 use crate::api::Channel;
 use crate::api::ReadError;
 use crate::budget::Budget;
 use crate::context::Context;
-use crate::elections::Elections;
-use crate::feed::heads::FeedHeads;
-use crate::group::Group;
-use crate::group::GroupHandle;
-use crate::group::Replica;
-use crate::group::closing::Closing;
-use crate::group::host::Host;
-use crate::group::lane::LaneResources;
-use crate::history::Searches;
-use crate::recovery::state::Recovery;
-use crate::sequence::Sequences;
+use crate::groups::elections::Elections;
+use crate::groups::feed::heads::FeedHeads;
+use crate::groups::group::Group;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::Replica;
+use crate::groups::group::closing::Closing;
+use crate::groups::group::host::Host;
+use crate::groups::group::lane::LaneResources;
+use crate::groups::group::sequence::Sequences;
+use crate::groups::history::Searches;
+use crate::groups::timers::Timers;
+use crate::health::recovery::Recovery;
 use crate::witness::Witness;
 use openings::OpeningQueue;
 use registry::Registry;

@@ -19,13 +19,13 @@ use super::Groups;
 use super::holding;
 use crate::api::ReadError;
 use crate::api::storage_error;
-use crate::group::GroupHandle;
-use crate::group::Replica;
-use crate::group::has_reached;
-use crate::group::tap::DeliveryBuffer;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::Replica;
+use crate::groups::group::has_reached;
+use crate::groups::group::tap::DeliveryBuffer;
+use crate::groups::recovery::promise::promise;
 #[cfg(feature = "sim")]
 use crate::planted_membership;
-use crate::recovery::promise::promise;
 
 /// The time that opening an empty replica waits for the channel's directory record.
 const DIRECTORY_WAIT: Duration = Duration::from_secs(1);

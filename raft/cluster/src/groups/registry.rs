@@ -15,11 +15,11 @@ use accord_storage::GroupId;
 use accord_storage::GroupSet;
 use accord_transport::NodeId;
 
-use crate::group::Group;
-use crate::group::GroupHandle;
-use crate::group::closing::Closed;
-use crate::group::closing::Closing;
-use crate::group::closing::closing;
+use crate::groups::group::Group;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::closing::Closed;
+use crate::groups::group::closing::Closing;
+use crate::groups::group::closing::closing;
 
 #[derive(Default)]
 pub(crate) struct Registry {

@@ -9,10 +9,10 @@ use accord_machine::directory::RecordBackup;
 use super::Node;
 use crate::api::ExecuteError;
 use crate::api::WriteError;
-use crate::backup::BackupStream;
-use crate::backup::Begun;
-use crate::backup::Request;
-use crate::backup::id_text;
+use crate::controllers::backup::BackupStream;
+use crate::controllers::backup::Begun;
+use crate::controllers::backup::Request;
+use crate::controllers::backup::id_text;
 
 impl Node {
     /// Returns the state of backups, by a stale read.

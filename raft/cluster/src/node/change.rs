@@ -18,7 +18,7 @@ use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ExecuteError;
 use crate::api::WriteError;
-use crate::group::outbox::CommandOutcome;
+use crate::groups::group::outbox::CommandOutcome;
 
 type MachineResult = Result<Changed, ExecuteError<ChangeRejection>>;
 pub type ChangeResult = Result<ChangeReceipt, ExecuteError<ChangeRejection>>;

@@ -27,10 +27,10 @@ use crate::api::ReadError;
 use crate::api::Roster;
 use crate::api::WriteError;
 use crate::api::storage_error;
-use crate::group::Replica;
-use crate::kind;
-use crate::members;
-use crate::moves::status;
+use crate::controllers;
+use crate::controllers::moves::status;
+use crate::groups::group::Replica;
+use crate::rpc::kind;
 
 /// The time that a change waits for each peer to apply it.
 const SPREAD_DEADLINE: Duration = Duration::from_secs(1);
@@ -39,12 +39,12 @@ impl Node {
     /// Returns the cluster's nodes, and is notified when they change. Before the feature level of membership
     /// changes, they are the configured nodes.
     pub fn roster(&self) -> watch::Receiver<Arc<Roster>> {
-        self.ctx().members.changes()
+        self.ctx().roster.changes()
     }
 
     /// Waits until the cluster has removed this node. The caller should then stop it.
     pub async fn removed(&self) {
-        self.ctx().members.removed().await;
+        self.ctx().roster.removed().await;
     }
 
     /// Checks a change and estimates its moves, without making it.
@@ -104,7 +104,7 @@ impl Node {
         let calls =
             peers.map(|peer| peer.call(kind::CONFIRM_DELETIONS, Bytes::new(), SPREAD_DEADLINE));
         let _ = tokio::join!(group.is_caught_up(), join_all(calls));
-        self.ctx().members.refresh();
+        self.ctx().roster.refresh();
         let applied = Some(group.status().applied);
         Ok(ClusterChanged {
             node,
@@ -125,7 +125,7 @@ impl Node {
             .ok_or(ReadError::NoLeader)?;
         let board = &self.services().moves.board;
         Ok(Moves {
-            pending: status::pending(&directory, &self.ctx().members.latest())
+            pending: status::pending(&directory, &self.ctx().roster.latest())
                 .map_err(storage_error)?,
             in_progress: board.list(&directory).map_err(storage_error)?,
             waiting: board.report().waiting.clone(),
@@ -148,7 +148,7 @@ impl Node {
                 return Ok((directory, roster));
             }
             self.groups()
-                .reconcile(&[members::run::create_roster(self.ctx())])
+                .reconcile(&[controllers::roster::create_roster(self.ctx())])
                 .await;
             pause(POLL_INTERVAL).await;
         }

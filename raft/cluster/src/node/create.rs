@@ -30,7 +30,7 @@ use crate::api::ExecuteResult;
 use crate::api::NewChannel;
 use crate::api::Server;
 use crate::api::WriteError;
-use crate::leadership::standings;
+use crate::groups::leadership::standings;
 
 impl Node {
     /// Creates a server, or returns the one that was created with the same idempotency key.

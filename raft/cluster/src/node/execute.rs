@@ -14,8 +14,8 @@ use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ExecuteResult;
 use crate::api::WriteError;
-use crate::group::GroupHandle;
-use crate::group::outbox::CommandOutcome;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::outbox::CommandOutcome;
 
 impl Node {
     /// Commits an operation in a channel's log and returns its result. The operation is applied at most once,

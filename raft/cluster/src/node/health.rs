@@ -15,11 +15,11 @@ use uuid::Uuid;
 
 use super::Node;
 use crate::api::NodeState;
+use crate::api::format;
 use crate::context::Context;
-use crate::disk_space;
-use crate::format;
-use crate::group::Group;
-use crate::services::Services;
+use crate::groups::disk_space;
+use crate::groups::group::Group;
+use crate::node::services::Services;
 
 /// The smallest clock offset that is reported. The log warns at the same threshold.
 const CLOCK_OFF_S_MIN: f64 = 0.5;
@@ -111,10 +111,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
 
 /// Reports the nodes that were added and have not connected.
 fn absent_newcomers(ctx: &Context) -> impl Iterator<Item = String> {
-    let joining = ctx
-        .members
-        .view()
-        .nodes(|state| state == NodeState::Joining);
+    let joining = ctx.roster.view().nodes(|state| state == NodeState::Joining);
     joining.into_iter().filter_map(|node| {
         let peer = ctx.peer(node).filter(|peer| !peer.is_up())?;
         let why = peer.last_error().map(|why| format!(" ({why})")).unwrap_or_default();
@@ -130,7 +127,7 @@ pub(super) fn replication_mismatch(services: &Services) -> Option<String> {
     let (channels, held) = services.groups.channels_and_replicas()?;
     let replication = services.ctx.replication();
     let copies = channels * u64::try_from(replication).ok()?;
-    (copies != held && services.ctx.members.view().plan.is_none()).then(|| {
+    (copies != held && services.ctx.roster.view().plan.is_none()).then(|| {
         format!(
             "there are {held} replicas of {channels} channels, and not {replication} of each: cluster.replication \
              applies only to new channels, until `accord cluster rebalance` moves the others"
@@ -292,8 +289,8 @@ fn without_majority(short: &[NodeId], replication: usize, nodes: usize) -> Optio
 fn unreached(ctx: &Context, peers: &[Peer]) -> Option<String> {
     let is_deaf = |peer: &&Peer| peer.is_up() && peer.reach() == Reach::No;
     let deaf: Vec<NodeId> = peers.iter().filter(is_deaf).map(Peer::node).collect();
-    let mut members = ctx.options.members.iter();
-    let this_node = members.find(|member| member.node == ctx.node())?;
+    let mut nodes = ctx.options.nodes.iter();
+    let this_node = nodes.find(|record| record.node == ctx.node())?;
     (!deaf.is_empty()).then(|| cannot_reach(&deaf, &this_node.peer))
 }
 

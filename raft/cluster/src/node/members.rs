@@ -26,9 +26,9 @@ use crate::api::ExecuteResult;
 use crate::api::ReadError;
 use crate::api::WriteError;
 use crate::api::storage_error;
-use crate::deletion::confirm;
-use crate::heads;
-use crate::heads::Heads;
+use crate::controllers::deletion::confirm;
+use crate::groups::heads;
+use crate::groups::heads::Heads;
 
 /// The time that a change waits for each peer to apply it. It bounds the delay that one slow node adds.
 const SPREAD_DEADLINE: Duration = Duration::from_secs(1);

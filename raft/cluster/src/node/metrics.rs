@@ -10,9 +10,9 @@ use super::health;
 use crate::api::Metrics;
 use crate::api::NodeGauge;
 use crate::context::Context;
-use crate::group::GroupHandle;
-use crate::services::Services;
-use crate::vitals::report::LinkReport;
+use crate::groups::group::GroupHandle;
+use crate::health::vitals::report::LinkReport;
+use crate::node::services::Services;
 
 const MICROS_PER_SECOND: f64 = 1_000_000.0;
 
@@ -131,7 +131,7 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         "deletions_pending",
         "Deleted channels whose data this node has not destroyed yet.",
         false,
-        crate::deletion::pending(&services.groups).unwrap_or(0),
+        crate::controllers::deletion::pending(&services.groups).unwrap_or(0),
     );
     put(
         "trims_total",

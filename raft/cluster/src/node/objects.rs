@@ -16,9 +16,9 @@ use crate::api::ExecuteResult;
 use crate::api::ReadError;
 use crate::api::WriteError;
 use crate::api::storage_error;
-use crate::deletion::confirm;
-use crate::retention::preview;
-use crate::retention::preview::RetentionPreview;
+use crate::controllers::deletion::confirm;
+use crate::controllers::retention::preview;
+use crate::controllers::retention::preview::RetentionPreview;
 
 impl Node {
     /// Waits until this node's lookups of servers, channels and settings have the given consistency.

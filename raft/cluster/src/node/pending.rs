@@ -26,7 +26,7 @@ use crate::api::Position;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::WriteError;
-use crate::group::outbox::CommandOutcome;
+use crate::groups::group::outbox::CommandOutcome;
 
 /// The maximum number of messages searched for a post whose result was lost. The search also stops at the
 /// head that the channel had when the post was submitted.

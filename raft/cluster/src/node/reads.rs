@@ -27,15 +27,15 @@ use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::Server;
-use crate::disk_space;
-use crate::feed;
-use crate::group::Group;
-use crate::group::GroupHandle;
-use crate::group::Replica;
+use crate::groups::disk_space;
+use crate::groups::feed;
+use crate::groups::group::Group;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::Replica;
+use crate::groups::history;
 use crate::groups::holding;
-use crate::hibernation::unopened_head;
-use crate::history;
-use crate::query::QueryRequest;
+use crate::groups::unopened_head;
+use crate::rpc::query::QueryRequest;
 use crate::witness::ChannelEra;
 
 /// The minimum number of attempts at a remote read, on different replicas, even past the deadline.

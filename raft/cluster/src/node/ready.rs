@@ -7,7 +7,7 @@ use accord_transport::Peer;
 use super::Node;
 use super::health;
 use crate::api::NodeState;
-use crate::format;
+use crate::api::format;
 use crate::witness::Unrestored;
 
 /// The maximum number of unapplied directory entries on a ready node.
@@ -55,7 +55,7 @@ impl Node {
     /// # Errors
     /// The first condition that fails.
     pub fn ready(&self) -> Result<(), NotReady> {
-        match self.ctx().members.state(self.id()) {
+        match self.ctx().roster.state(self.id()) {
             _ if self.ctx().is_draining() => Err(NotReady::Stopping),
             Some(NodeState::Draining) => Err(NotReady::Draining),
             Some(NodeState::Leaving) => Err(NotReady::Leaving),
@@ -76,8 +76,8 @@ impl Node {
         let membership = replica
             .map(|it| it.consensus.membership())
             .unwrap_or_default();
-        let is_leaving = ctx.members.state(self.id()) == Some(NodeState::Leaving);
-        if ctx.members.has_joined() && !is_leaving && !membership.voters().contains(&self.id()) {
+        let is_leaving = ctx.roster.state(self.id()) == Some(NodeState::Leaving);
+        if ctx.roster.has_joined() && !is_leaving && !membership.voters().contains(&self.id()) {
             let peers = ctx.peers();
             let is_alone = !peers.iter().any(Peer::is_up);
             return Err(NotReady::Joining(

@@ -8,12 +8,12 @@ use accord_transport::NodeId;
 use super::Node;
 use crate::api::Consistency;
 use crate::api::ReadError;
+use crate::api::format;
 use crate::api::storage_error;
-use crate::format;
-use crate::kind;
-use crate::recovery::plan;
-use crate::recovery::plan::LostChannel;
-use crate::status::StatusResponse;
+use crate::controllers::recovery::plan;
+use crate::controllers::recovery::plan::LostChannel;
+use crate::rpc::kind;
+use crate::rpc::status::StatusResponse;
 
 /// The reason why channels cannot be repaired now. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -24,7 +24,6 @@ use super::POLL_INTERVAL;
 use super::health;
 use super::reads::HeadsSeen;
 use super::state_hash::StateHashes;
-use crate::agenda;
 use crate::api::Consistency;
 use crate::api::Delivery;
 use crate::api::Executor;
@@ -32,24 +31,23 @@ use crate::api::NodeOptions;
 use crate::api::ReadError;
 use crate::api::StartError;
 use crate::api::storage_error;
-use crate::clocks;
 use crate::context::Context;
-use crate::deletion;
-use crate::disk_space;
-use crate::hibernation;
-use crate::leadership::one_way;
-use crate::leadership::transfer;
-use crate::members;
-use crate::members::Members;
-use crate::peer::PeerService;
-use crate::peer::links;
-use crate::recovery;
-use crate::recovery::state::Recovery;
-use crate::restore;
-use crate::retention;
-use crate::sequence::Sequences;
-use crate::services::Services;
-use crate::vitals;
+use crate::controllers;
+use crate::controllers::agenda;
+use crate::controllers::deletion;
+use crate::controllers::hibernation;
+use crate::controllers::leadership;
+use crate::controllers::one_way;
+use crate::controllers::retention;
+use crate::controllers::vitals;
+use crate::groups::group::sequence::Sequences;
+use crate::health::recovery::Recovery;
+use crate::node::peer::PeerService;
+use crate::node::peer::links;
+use crate::node::services::Services;
+use crate::offline::restore;
+use crate::roster;
+use crate::roster::LocalRoster;
 use crate::witness;
 use crate::witness::Witness;
 use crate::witness::WitnessStartError;
@@ -66,11 +64,11 @@ impl Node {
         executor: Arc<dyn Executor>,
     ) -> Result<Node, StartError> {
         if !options
-            .members
+            .nodes
             .iter()
-            .any(|member| member.node == options.node)
+            .any(|record| record.node == options.node)
         {
-            return Err(StartError::NotAMember(options.node));
+            return Err(StartError::NotListed(options.node));
         }
         restore::check_finished(&options.data_dir)?;
         let mut stored = storage::Options::new(&options.data_dir, &options.cluster, options.node);
@@ -82,9 +80,9 @@ impl Node {
         let store = Store::open(stored)?;
         witness::check_stored_level(&store)?;
         check_same_nodes(&options, &store)?;
-        let members = Members::load(&options, &store)?;
+        let roster = LocalRoster::load(&options, &store)?;
         let recovery = Recovery::load(&store).map_err(storage_error)?;
-        let ctx = Context::new(options, store, members, delivery);
+        let ctx = Context::new(options, store, roster, delivery);
         let witness = Witness::begin(&ctx, &recovery).map_err(|error| match error {
             WitnessStartError::OutOfDate(why) => StartError::OutOfDate(why),
             WitnessStartError::Storage(error) => storage_error(error).into(),
@@ -93,7 +91,7 @@ impl Node {
         let services = Services::new(recovery, witness, sequences, executor);
         let links = transport_config(&ctx, services.witness.disk());
         let service = Arc::new(PeerService::new(Arc::clone(&services)));
-        ctx.members
+        ctx.roster
             .set_transport(Transport::start(links, service).await?);
         begin(&services);
         Ok(Node(Arc::new(Inner {
@@ -112,7 +110,7 @@ fn begin(services: &Arc<Services>) {
         let opening = open_directory(Arc::clone(services));
         tokio::spawn(vital::task("directory", opening));
     } else {
-        let recovering = recovery::run::run(
+        let recovering = controllers::recovery::run(
             groups(),
             Arc::clone(recovery),
             witness(),
@@ -122,20 +120,20 @@ fn begin(services: &Arc<Services>) {
     }
     let introducing = introduce_nodes(Arc::clone(services));
     tokio::spawn(vital::task("introduction", introducing));
-    ctx.lifelong("witness", witness::run::run(witness(), groups()));
+    ctx.lifelong("witness", controllers::witness::run(witness(), groups()));
     ctx.lifelong("repairs", witness::spread::run(witness()));
     let (peers, hibernation) = (Arc::clone(services), Arc::clone(&services.hibernation));
     let came_back = move |node| links::on_peer_up(&peers, node);
     let returned = move |node| hibernation.returned(node);
     ctx.lifelong(
         "disk-space",
-        disk_space::run::run(groups(), came_back, returned),
+        controllers::disk_space::run(groups(), came_back, returned),
     );
     let clock_stays_wrong = Arc::new(AtomicBool::new(false));
-    let transferring = transfer::run(groups(), Arc::clone(&clock_stays_wrong));
+    let transferring = leadership::run(groups(), Arc::clone(&clock_stays_wrong));
     ctx.lifelong("leadership-transfer", transferring);
     let give_up = move || clock_stays_wrong.store(true, Ordering::Relaxed);
-    ctx.lifelong("clocks", clocks::run::run(Arc::clone(ctx), give_up));
+    ctx.lifelong("clocks", controllers::clocks::run(Arc::clone(ctx), give_up));
     ctx.lifelong("one-way-links", one_way::run(Arc::clone(ctx)));
     let monitoring = vitals::monitor::run(
         groups(),
@@ -149,8 +147,8 @@ fn begin(services: &Arc<Services>) {
     services.erasure.begin();
     ctx.lifelong("deletion", deletion::run(groups()));
     ctx.lifelong("retention", retention::run(groups()));
-    ctx.lifelong("roster", members::run::run(groups()));
-    ctx.lifelong("directory-voters", members::voters::run(groups()));
+    ctx.lifelong("roster", controllers::roster::run(groups()));
+    ctx.lifelong("directory-voters", controllers::voters::run(groups()));
     ctx.lifelong("moves", Arc::clone(&services.moves).run());
 }
 
@@ -160,11 +158,11 @@ fn check_same_nodes(options: &NodeOptions, store: &Store) -> Result<(), StartErr
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(storage_error)?);
     let listed = machine::directory::nodes(&rows).map_err(storage_error)?;
     let listed: BTreeSet<NodeId> = listed.into_iter().map(|node| node.id).collect();
-    let named: BTreeSet<NodeId> = options.members.iter().map(|member| member.node).collect();
+    let named: BTreeSet<NodeId> = options.nodes.iter().map(|record| record.node).collect();
     let has_roster = machine::directory::roster::of(&rows)
         .map_err(storage_error)?
         .is_some();
-    if listed.is_empty() || listed == named || has_roster || members::has_joined(store)? {
+    if listed.is_empty() || listed == named || has_roster || roster::has_joined(store)? {
         return Ok(());
     }
     let text = |nodes: BTreeSet<NodeId>| {
@@ -219,7 +217,7 @@ async fn introduce_nodes(services: Arc<Services>) {
                 groups.record_next_group(next);
             }
             if groups.knows_nodes() {
-                services.ctx.members.refresh();
+                services.ctx.roster.refresh();
                 if let Some(difference) = health::replication_mismatch(&services) {
                     tracing::warn!("{difference}");
                 }
@@ -254,10 +252,10 @@ fn transport_config(ctx: &Context, disk: transport::Disk) -> transport::Config {
         cluster: options.cluster.clone(),
         node: options.node,
         disk,
-        fingerprint: ctx.members.fingerprint(),
+        fingerprint: ctx.roster.fingerprint(),
         listen: options.listen,
         encryption: options.encryption.clone(),
-        peers: ctx.members.initial_addresses(),
+        peers: ctx.roster.initial_addresses(),
         timing: transport::Timing::default(),
         queue_bytes_max: options.memory.peer_queue,
         beat: ctx.beat(),
@@ -271,12 +269,12 @@ mod tests {
 
     use super::*;
     use crate::api::Hibernation;
-    use crate::api::Member;
     use crate::api::NoClients;
     use crate::api::NoExecutor;
+    use crate::api::NodeRecord;
     use crate::api::SnapshotPolicy;
     use crate::api::Timing;
-    use crate::memory::Memory;
+    use crate::api::memory::Memory;
 
     async fn start(dir: &Path) -> Result<Node, StartError> {
         let options = NodeOptions {
@@ -285,7 +283,7 @@ mod tests {
             node: 1,
             join: false,
             moves: crate::MoveOptions::default(),
-            members: vec![Member {
+            nodes: vec![NodeRecord {
                 api: String::new(),
                 node: 1,
                 peer: "127.0.0.1:0".into(),

@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{Node, pending};
 use crate::api::{Consistency, Draft, ExecuteError, Messages, Query, ReadError, WriteError};
-use crate::group::outbox::CommandOutcome;
+use crate::groups::group::outbox::CommandOutcome;
 
 pub type TransactResult = Result<Transacted, ExecuteError<TransactRejection>>;
 

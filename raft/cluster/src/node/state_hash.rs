@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use crate::api::ReadError;
 use crate::api::StateHash;
 use crate::api::storage_error;
-use crate::group::Replica;
+use crate::groups::group::Replica;
 
 /// The chunk size. Chunk headers are hashed too, so all replicas must use the same size.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -14,19 +14,19 @@ use crate::api::Channel;
 use crate::api::ChannelStatus;
 use crate::api::Consistency;
 use crate::api::LeaderChange;
-use crate::api::Member;
-use crate::api::MemberStatus;
 use crate::api::Metrics;
+use crate::api::NodeRecord;
 use crate::api::NodeState;
+use crate::api::NodeStatus;
 use crate::api::ReadError;
 use crate::api::Roster;
 use crate::api::StateHash;
 use crate::api::Status;
 use crate::api::WriteError;
-use crate::erasure::ErasureStatus;
-use crate::kind;
-use crate::moves;
-use crate::status::StatusResponse;
+use crate::controllers::erasure::ErasureStatus;
+use crate::controllers::moves;
+use crate::rpc::kind;
+use crate::rpc::status::StatusResponse;
 
 impl Node {
     pub fn status(&self) -> Status {
@@ -36,14 +36,14 @@ impl Node {
             .filter(|group| group.status().leader == Some(self.id()));
         // The roster is read second, so that it includes every change up to the reported index.
         let directory_status = self.groups().directory().status();
-        let roster = self.ctx().members.latest();
+        let roster = self.ctx().roster.latest();
         let directory = self.groups().directory().open_replica();
         let pending = directory.and_then(|it| moves::status::pending(&it, &roster).ok());
         let not_ready = self.ready().err().map(|why| why.to_string());
         Status {
             cluster: self.ctx().options.cluster.clone(),
             node: self.id(),
-            members: self.members(&roster),
+            nodes: self.nodes(&roster),
             replication: roster.replication as usize,
             moves_pending: pending.unwrap_or(u64::from(roster.plan.is_some())),
             groups_leading: leading.count(),
@@ -54,21 +54,21 @@ impl Node {
         }
     }
 
-    fn members(&self, roster: &Roster) -> Vec<MemberStatus> {
+    fn nodes(&self, roster: &Roster) -> Vec<NodeStatus> {
         let directory = self.groups().directory().open_replica();
         let voters = directory
             .map(|it| it.consensus.voters())
             .unwrap_or_default();
         let held = health::channels_by_node(self.services());
-        let members = roster.members.iter().map(|(&node, member)| MemberStatus {
-            member: Member {
+        let nodes = roster.nodes.iter().map(|(&node, record)| NodeStatus {
+            record: NodeRecord {
                 node,
-                api: member.api.clone(),
-                peer: member.peer.clone(),
-                zone: member.zone.clone(),
+                api: record.api.clone(),
+                peer: record.peer.clone(),
+                zone: record.zone.clone(),
             },
             up: self.ctx().is_up(node),
-            state: match member.state {
+            state: match record.state {
                 NodeState::Active
                     if roster.is_managed && !voters.is_empty() && !voters.contains(&node) =>
                 {
@@ -78,7 +78,7 @@ impl Node {
             },
             replicas: held.iter().find(|it| it.0 == node).map_or(0, |it| it.1),
         });
-        members.collect()
+        nodes.collect()
     }
 
     /// Returns a channel's Raft status from the local replica, or else from a remote one.

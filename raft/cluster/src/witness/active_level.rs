@@ -28,7 +28,7 @@ impl Witness {
         self.level.load(Ordering::Relaxed) >= level || self.level() >= level
     }
 
-    pub(super) fn set_level(&self, level: u32) {
+    pub(crate) fn set_level(&self, level: u32) {
         self.level.store(level, Ordering::Relaxed);
         self.update_introduction_requirement();
     }

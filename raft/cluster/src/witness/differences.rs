@@ -28,8 +28,8 @@ use super::Refusal;
 use super::Witness;
 use super::stamp::Stamp;
 use crate::context::Context;
-use crate::hibernation::positions;
-use crate::kind;
+use crate::groups::positions;
+use crate::rpc::kind;
 
 /// The maximum number of channels per request. Their stamps take at most 192 KiB.
 const PAGE_CHANNELS: usize = 4_096;

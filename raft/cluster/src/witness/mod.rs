@@ -25,10 +25,9 @@ mod levels;
 mod memory;
 mod repairs;
 mod restored;
-pub(crate) mod run;
 pub(crate) mod spread;
 pub(crate) mod stamp;
-mod wire;
+pub(crate) mod wire;
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -56,7 +55,7 @@ use tokio::sync::Notify;
 use tokio::sync::watch;
 
 use crate::context::Context;
-use crate::recovery::state::Recovery;
+use crate::health::recovery::Recovery;
 pub(crate) use active_level::check_stored_level;
 pub use era::ChannelEra;
 use era::Era;
@@ -93,7 +92,7 @@ const FACT_BYTES_MAX: usize = 64 << 10;
 /// The time that a starting node waits for its peers to validate its disk. A running peer responds within
 /// milliseconds, and a peer that is also starting responds within the first few dials. If a peer stays down,
 /// each restart is delayed by this much.
-const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time for which a node with a rejected disk keeps responding to introductions before it exits.
 const EXIT_DELAY: Duration = Duration::from_millis(500);
@@ -109,9 +108,9 @@ struct PeerInfo {
 
 /// The conditions that replicas wait for before they open.
 #[derive(Clone, Copy, Debug)]
-struct OpenConditions {
+pub(crate) struct OpenConditions {
     /// The peers have validated this node's disk, or the wait has timed out.
-    has_waited: bool,
+    pub(crate) has_waited: bool,
     /// The number of running searches for diverged histories. An open replica could overwrite the diverged entries.
     comparisons: usize,
 }
@@ -165,12 +164,12 @@ pub(crate) struct Witness {
     seen: Mutex<BTreeMap<NodeId, DiskRecord>>,
     replaced: Mutex<Vec<NodeId>>,
     met: watch::Sender<BTreeMap<NodeId, PeerInfo>>,
-    gate: watch::Sender<OpenConditions>,
+    pub(crate) gate: watch::Sender<OpenConditions>,
     /// Held while a peer's disk is validated and recorded, including the fsync. If two copies of a disk
     /// connect at once, only one is admitted.
     validation_lock: Mutex<()>,
     /// This node has learned of a node restart that its peers may not know about.
-    has_news: AtomicBool,
+    pub(crate) has_news: AtomicBool,
     /// The incarnation of each node for which a search for diverged histories has started in this process.
     compared: Mutex<BTreeMap<NodeId, u64>>,
     /// This node is exiting because its disk must not be used.
@@ -204,7 +203,7 @@ impl Witness {
         history.begin(accord_runtime::random(), store.recovered_sequence());
         store.set_fact(HISTORY_FACT, &codec::encode(&history))?;
         let mut seen = BTreeMap::new();
-        for node in ctx.members.view().members.keys() {
+        for node in ctx.roster.view().nodes.keys() {
             seen.extend(fact::<DiskRecord>(store, &seen_fact(*node))?.map(|found| (*node, found)));
         }
         let era = stored_era(store)?;
@@ -223,7 +222,7 @@ impl Witness {
             history,
             is_new: store.position(DIRECTORY)?.last.is_none()
                 && recovery.is_complete()
-                && !ctx.members.has_joined(),
+                && !ctx.roster.has_joined(),
             era: Mutex::new(era),
             restore: Mutex::new(fact(store, RESTORE_FACT)?.filter(|_| era.is_restore())),
             sightings: Mutex::default(),
@@ -251,7 +250,7 @@ impl Witness {
     }
 
     /// Returns the other nodes that may vote.
-    fn others(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn others(&self) -> BTreeSet<NodeId> {
         let nodes = self.ctx.nodes().into_iter();
         nodes.filter(|node| *node != self.node).collect()
     }
@@ -325,7 +324,7 @@ impl Witness {
         !self.requires_introductions.load(Ordering::Relaxed) || self.has_met(node)
     }
 
-    fn has_met(&self, node: NodeId) -> bool {
+    pub(crate) fn has_met(&self, node: NodeId) -> bool {
         let met = self.met.borrow();
         met.get(&node)
             .is_some_and(|met| met.levels != levels::FIRST)
@@ -353,7 +352,7 @@ impl Witness {
             replaced: lock(&self.replaced).clone(),
         };
         let mut bytes = introduction.encode(&self.repairs.ids());
-        let roster = self.ctx.members.roster();
+        let roster = self.ctx.roster.roster();
         bytes.extend(wire::encode_trailer(roster.as_deref(), restore.as_ref()));
         Ok(bytes)
     }
@@ -461,7 +460,7 @@ impl Witness {
     /// The file of a cluster's first node may list only itself. With an empty disk, that node bootstraps a second
     /// cluster, and stops here when a member of the first one connects.
     pub(crate) fn handle_refused_disk(&self, by: NodeId) {
-        if self.is_new && self.ctx.members.view().members.len() == 1 {
+        if self.is_new && self.ctx.roster.view().nodes.len() == 1 {
             let why = second_cluster(self.node, by);
             // The result repeats the reason.
             let _ = self.stop_if_at_fault(Err(Refusal::SelfOutOfDate(why)));
@@ -487,7 +486,7 @@ impl Witness {
         // The marks may concern nodes that only this roster lists.
         roster
             .into_iter()
-            .for_each(|roster| self.ctx.members.adopt(roster));
+            .for_each(|roster| self.ctx.roster.adopt(roster));
         self.merge_marks(&received.seen)?;
         let Some(reached) = received.history.reached(received.records) else {
             return Err(Refusal::PeerAtFault(
@@ -584,7 +583,7 @@ impl Witness {
         // A node that lost its disk belongs to no era until it has recovered the directory, and a new node until it
         // has received some of it.
         let is_joining = || {
-            self.ctx.members.has_joined()
+            self.ctx.roster.has_joined()
                 && self
                     .ctx
                     .store
@@ -602,7 +601,7 @@ impl Witness {
                 .map_err(storage_refusal)?;
             *lock(&self.era) = received.era;
             self.repairs.forget_all();
-            self.ctx.members.forget();
+            self.ctx.roster.forget();
             self.update_introduction_requirement();
             if let Some(links) = self.ctx.transport() {
                 links.reconnect();
@@ -668,7 +667,7 @@ impl Witness {
                 }
                 continue;
             }
-            if self.ctx.members.state(reported.node).is_none() {
+            if self.ctx.roster.state(reported.node).is_none() {
                 continue;
             }
             self.load_seen(reported.node)?;
@@ -751,7 +750,7 @@ impl Witness {
     }
 
     /// Returns the known high-water marks of all disks, including this node's.
-    fn all_seen(&self, records: u64) -> Vec<ReportedMark> {
+    pub(crate) fn all_seen(&self, records: u64) -> Vec<ReportedMark> {
         let own = self.history.reached(records).map(|reached| ReportedMark {
             node: self.node,
             disk: self.disk,
@@ -762,10 +761,10 @@ impl Witness {
 
     fn others_seen(&self) -> Vec<ReportedMark> {
         let seen = lock(&self.seen);
-        let view = self.ctx.members.view();
+        let view = self.ctx.roster.view();
         let members = seen
             .iter()
-            .filter(|(node, _)| view.members.contains_key(node));
+            .filter(|(node, _)| view.nodes.contains_key(node));
         let all = members.flat_map(|(node, memory)| {
             memory.marks().map(|reached| ReportedMark {
                 node: *node,

@@ -14,7 +14,7 @@ use super::era::ChannelEra;
 use super::repairs::CHANNELS_MAX;
 use super::repairs::Repair;
 use super::repairs::RepairId;
-use crate::kind;
+use crate::rpc::kind;
 
 /// The timeout for a peer to store a record.
 const SEND_DEADLINE: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ pub(crate) async fn run(witness: Arc<Witness>) {
     let mut stopping = ctx.stopping.subscribe();
     while !ctx.is_stopping() {
         let mut must_retry = false;
-        for node in ctx.members.view().members.keys().copied() {
+        for node in ctx.roster.view().nodes.keys().copied() {
             while let Some((id, record)) = repairs.missing_on(node) {
                 let is_stored = match ctx.peer(node) {
                     Some(peer) => peer.call(kind::REPAIR, record, SEND_DEADLINE).await.is_ok(),

@@ -20,7 +20,7 @@ const BYTES_MAX: usize = 256 << 10;
 
 /// A reported high-water mark of one node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct ReportedMark {
+pub(crate) struct ReportedMark {
     pub(super) node: NodeId,
     pub(super) disk: Disk,
     pub(super) reached: HighWaterMark,
@@ -84,7 +84,7 @@ pub(super) fn encode_trailer(roster: Option<&Roster>, restore: Option<&RestoreSt
     }
 }
 
-pub(super) fn encode_seen(seen: &[ReportedMark]) -> Vec<u8> {
+pub(crate) fn encode_seen(seen: &[ReportedMark]) -> Vec<u8> {
     codec::encode(&seen)
 }
 

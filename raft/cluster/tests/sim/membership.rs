@@ -69,7 +69,7 @@ fn one_node_grows_to_five_and_every_original_is_replaced() -> Result<(), String>
     operator::add(&mut world, 6);
     world.until("node 6 is active", WAIT_MS_MAX, |world| {
         operator::roster(world)
-            .members
+            .nodes
             .values()
             .all(|it| it.state.holds_replicas())
             && operator::roster(world).state(6).is_some()

@@ -208,7 +208,7 @@ fn unsettled(world: &World) -> Option<String> {
         return Some(format!("{change:?} has no answer"));
     }
     let (roster, ids) = (roster(world), world.ids());
-    if roster.nodes(NodeState::holds_replicas) != ids || roster.members.len() != ids.len() {
+    if roster.nodes(NodeState::holds_replicas) != ids || roster.nodes.len() != ids.len() {
         return Some(format!(
             "the machines {ids:?} run, and the roster is {roster:?}; {}",
             problems(world)

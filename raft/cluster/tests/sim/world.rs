@@ -19,12 +19,12 @@ use accord_raft::Channel;
 use accord_raft::Delivery;
 use accord_raft::Executor;
 use accord_raft::Hibernation;
-use accord_raft::Member;
 use accord_raft::Memory;
 use accord_raft::MoveOptions;
 use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::NodeOptions;
+use accord_raft::NodeRecord;
 use accord_raft::SnapshotPolicy;
 use accord_raft::StartError;
 use accord_raft::Timing;
@@ -708,7 +708,7 @@ fn directory(node: NodeId) -> String {
 }
 
 fn options(shape: Shape, node: NodeId) -> NodeOptions {
-    let member = |node: NodeId| Member {
+    let member = |node: NodeId| NodeRecord {
         node,
         api: format!("{}:80", name(node)),
         peer: format!("{}:{PORT}", name(node)),
@@ -719,7 +719,7 @@ fn options(shape: Shape, node: NodeId) -> NodeOptions {
         cluster: "simulated".into(),
         node,
         // A spare machine knows only the machines with lower ids, of which some may be gone or never have joined.
-        members: (1..=shape.nodes.max(node)).map(member).collect(),
+        nodes: (1..=shape.nodes.max(node)).map(member).collect(),
         replication: Some(shape.replication),
         join: node > shape.nodes,
         moves: MoveOptions {

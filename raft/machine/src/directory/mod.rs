@@ -198,10 +198,10 @@ impl Default for Head {
     }
 }
 
-/// A stored node. A removed node keeps its row, with `member` false, so its counts are correct if it returns.
+/// A stored node. A removed node keeps its row, with `is_listed` false, so its counts are correct if it returns.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 struct NodeRow {
-    member: bool,
+    is_listed: bool,
     zone: Option<String>,
     channels: u64,
     preferred: u64,
@@ -361,7 +361,7 @@ fn channel_rows(
 /// If the rows cannot be read.
 pub fn nodes(view: &dyn View) -> Result<Vec<Node>, MachineError> {
     let rows = node_rows(view)?.into_iter();
-    let members = rows.filter(|(_, row)| row.member).map(|(id, row)| Node {
+    let members = rows.filter(|(_, row)| row.is_listed).map(|(id, row)| Node {
         id,
         zone: row.zone,
         channels: row.channels,

@@ -86,7 +86,7 @@ impl Relocation {
         }
         for node in &self.nodes {
             let row = NodeRow {
-                member: true,
+                is_listed: true,
                 zone: node.zone.clone(),
                 channels: node.channels,
                 preferred: node.preferred,

@@ -22,7 +22,7 @@ use super::{NODE_VERSION, REPLICATION_MAX, ZONE_BYTES_MAX, get, keys, node_rows,
 use crate::{MachineError, NODES_MAX, Overlay, View};
 
 /// The maximum number of nodes at one time. Each votes in the directory and connects to all others.
-pub const MEMBERS_MAX: usize = 64;
+pub const ROSTER_NODES_MAX: usize = 64;
 /// The maximum size of a `host:port`: the longest DNS name, and a port.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -35,14 +35,14 @@ pub struct Roster {
     /// still set the replication factor and the zones.
     pub is_managed: bool,
     pub replication: u32,
-    pub members: BTreeMap<u64, Member>,
+    pub nodes: BTreeMap<u64, RosterNode>,
     pub removed: BTreeSet<u64>,
     /// Set from a change that may need moves until no channel needs one.
     pub plan: Option<Plan>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Member {
+pub struct RosterNode {
     pub api: String,
     pub peer: String,
     pub zone: Option<String>,
@@ -103,7 +103,9 @@ pub enum ClusterRejection {
     AddressInUse { node: u64, address: String },
     #[error("an address may have {ADDRESS_BYTES_MAX} bytes and a zone {ZONE_BYTES_MAX}")]
     TooLong,
-    #[error("a cluster has at most {MEMBERS_MAX} nodes at a time, and {NODES_MAX} in its lifetime")]
+    #[error(
+        "a cluster has at most {ROSTER_NODES_MAX} nodes at a time, and {NODES_MAX} in its lifetime"
+    )]
     TooManyNodes,
     #[error("{}; {left} would be left", need(*.replicas))]
     TooFewLeft { replicas: u32, left: u32 },
@@ -147,14 +149,14 @@ impl NodeState {
 impl Roster {
     #[must_use]
     pub fn state(&self, node: u64) -> Option<NodeState> {
-        self.members.get(&node).map(|member| member.state)
+        self.nodes.get(&node).map(|record| record.state)
     }
 
     /// Lists the nodes whose state passes `test`.
     #[must_use]
     pub fn nodes(&self, test: impl Fn(NodeState) -> bool) -> Vec<u64> {
-        let members = self.members.iter().filter(|(_, it)| test(it.state));
-        members.map(|(id, _)| *id).collect()
+        let nodes = self.nodes.iter().filter(|(_, it)| test(it.state));
+        nodes.map(|(id, _)| *id).collect()
     }
 
     /// Applies a change, and returns the node that it concerns. Repeating a change other than `Add` succeeds.
@@ -169,13 +171,13 @@ impl Roster {
                 peer,
                 zone,
             } => {
-                let member = Member {
+                let record = RosterNode {
                     api: api.clone(),
                     peer: peer.clone(),
                     zone: zone.clone(),
                     state: NodeState::Joining,
                 };
-                self.add(*id, member).map(Some)
+                self.add(*id, record).map(Some)
             }
             ClusterChange::Remove(node) => self.remove(*node).map(|()| Some(*node)),
             ClusterChange::Drain(node) => {
@@ -196,48 +198,49 @@ impl Roster {
 
     /// Drops a member permanently.
     pub(super) fn retire(&mut self, node: u64) {
-        self.members.remove(&node);
+        self.nodes.remove(&node);
         self.removed.insert(node);
     }
 
-    fn add(&mut self, id: Option<u64>, member: Member) -> Result<u64, ClusterRejection> {
-        let highest = self.members.keys().chain(&self.removed).max();
+    fn add(&mut self, id: Option<u64>, record: RosterNode) -> Result<u64, ClusterRejection> {
+        let highest = self.nodes.keys().chain(&self.removed).max();
         let id = id.unwrap_or_else(|| highest.map_or(1, |id| id.saturating_add(1)));
         // A configuration file cannot hold a larger id.
         if id == 0 || u32::try_from(id).is_err() {
             return Err(ClusterRejection::InvalidId);
         }
-        if self.members.contains_key(&id) {
+        if self.nodes.contains_key(&id) {
             return Err(ClusterRejection::IdInUse(id));
         }
         if self.removed.contains(&id) {
             return Err(ClusterRejection::IdRemoved(id));
         }
-        let zone_bytes = member.zone.as_ref().map_or(0, String::len);
-        if member.api.len().max(member.peer.len()) > ADDRESS_BYTES_MAX
+        let zone_bytes = record.zone.as_ref().map_or(0, String::len);
+        if record.api.len().max(record.peer.len()) > ADDRESS_BYTES_MAX
             || zone_bytes > ZONE_BYTES_MAX
         {
             return Err(ClusterRejection::TooLong);
         }
         // The address of a leaving node may be reused, so that a dead machine can be replaced in place.
         for (node, other) in self
-            .members
+            .nodes
             .iter()
             .filter(|(_, it)| it.state != NodeState::Leaving)
         {
             let is_taken = |it: &&String| {
                 it.eq_ignore_ascii_case(&other.api) || it.eq_ignore_ascii_case(&other.peer)
             };
-            if let Some(address) = [&member.peer, &member.api].into_iter().find(is_taken) {
+            if let Some(address) = [&record.peer, &record.api].into_iter().find(is_taken) {
                 let (node, address) = (*node, address.clone());
                 return Err(ClusterRejection::AddressInUse { node, address });
             }
         }
-        if self.members.len() >= MEMBERS_MAX || self.members.len() + self.removed.len() >= NODES_MAX
+        if self.nodes.len() >= ROSTER_NODES_MAX
+            || self.nodes.len() + self.removed.len() >= NODES_MAX
         {
             return Err(ClusterRejection::TooManyNodes);
         }
-        self.members.insert(id, member);
+        self.nodes.insert(id, record);
         self.is_managed = true;
         Ok(id)
     }
@@ -270,12 +273,12 @@ impl Roster {
         }
     }
 
-    /// Sets a member's state, unless no active node would be left.
+    /// Sets a node's state, unless no active node would be left.
     fn set_state(&mut self, node: u64, state: NodeState) -> Result<(), ClusterRejection> {
         if state != NodeState::Active && self.nodes(|it| it == NodeState::Active) == [node] {
             return Err(ClusterRejection::LastActive(node));
         }
-        self.members.entry(node).and_modify(|it| it.state = state);
+        self.nodes.entry(node).and_modify(|it| it.state = state);
         Ok(())
     }
 
@@ -329,10 +332,10 @@ pub(super) fn store(rows: &mut Overlay<'_>, roster: &mut Roster) -> Result<(), M
         stored.entry(id).or_default();
     }
     for (id, old) in stored {
-        let member = roster.members.get(&id);
+        let record = roster.nodes.get(&id);
         let mut new = old.clone();
-        new.member = member.is_some();
-        new.zone = member.and_then(|member| member.zone.clone());
+        new.is_listed = record.is_some();
+        new.zone = record.and_then(|record| record.zone.clone());
         if new != old {
             put(rows, keys::node(id), NODE_VERSION, &new);
         }

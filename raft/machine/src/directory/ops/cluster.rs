@@ -43,27 +43,27 @@ impl DirectoryOp for SetNodes<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        let members: BTreeMap<u64, Option<&str>> = self.nodes.iter().copied().collect();
+        let nodes: BTreeMap<u64, Option<&str>> = self.nodes.iter().copied().collect();
         if let Some(mut roster) = roster::of(state.rows)? {
             if !roster.is_managed {
                 (state.head.replication, roster.replication) = (self.replication, self.replication);
-                for (id, zone) in members {
-                    let member = roster.members.entry(id);
-                    member.and_modify(|it| it.zone = zone.map(str::to_owned));
+                for (id, zone) in nodes {
+                    let record = roster.nodes.entry(id);
+                    record.and_modify(|it| it.zone = zone.map(str::to_owned));
                 }
                 roster::store(state.rows, &mut roster)?;
             }
             return Ok(Ok(()));
         }
         let mut rows = node_rows(state.rows)?;
-        for id in members.keys() {
+        for id in nodes.keys() {
             rows.entry(*id).or_default();
         }
         state.head.replication = self.replication;
         for (id, old) in rows {
             let mut new = old.clone();
-            new.member = members.contains_key(&id);
-            if let Some(zone) = members.get(&id) {
+            new.is_listed = nodes.contains_key(&id);
+            if let Some(zone) = nodes.get(&id) {
                 new.zone = zone.map(str::to_owned);
             }
             if new != old {

@@ -4,7 +4,7 @@ use bincode::{BorrowDecode, Encode};
 
 use super::{DirectoryOp, State};
 use crate::directory::roster::{
-    self, ADDRESS_BYTES_MAX, ClusterChange, ClusterRejection, Member, NodeState, Roster,
+    self, ADDRESS_BYTES_MAX, ClusterChange, ClusterRejection, NodeState, Roster, RosterNode,
 };
 use crate::directory::{MEMBERSHIP_LEVEL, fingerprint, get, keys, moves, nodes, put};
 use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
@@ -136,14 +136,14 @@ impl Reconcile {
         match self {
             Reconcile::CreateRoster(_) => {}
             Reconcile::SetAddresses(Addresses { node, api, peer }) => {
-                if let Some(member) = roster.members.get_mut(node) {
-                    (member.api, member.peer) = (api.clone(), peer.clone());
+                if let Some(record) = roster.nodes.get_mut(node) {
+                    (record.api, record.peer) = (api.clone(), peer.clone());
                 }
             }
             Reconcile::Activate(node) => {
-                let member = roster.members.get_mut(node);
-                if let Some(member) = member.filter(|it| it.state == NodeState::Joining) {
-                    member.state = NodeState::Active;
+                let record = roster.nodes.get_mut(node);
+                if let Some(record) = record.filter(|it| it.state == NodeState::Joining) {
+                    record.state = NodeState::Active;
                 }
             }
             Reconcile::Retire(node) => {
@@ -193,20 +193,20 @@ fn first_roster(
     state: &State<'_, '_>,
     addresses: &[Addresses],
 ) -> Result<Option<Roster>, MachineError> {
-    let members = nodes(state.rows)?.into_iter().map(|node| {
+    let nodes = nodes(state.rows)?.into_iter().map(|node| {
         let found = addresses.iter().find(|it| it.node == node.id)?;
-        let member = Member {
+        let record = RosterNode {
             api: found.api.clone(),
             peer: found.peer.clone(),
             zone: node.zone,
             state: NodeState::Active,
         };
-        Some((node.id, member))
+        Some((node.id, record))
     });
-    let roster = members.collect::<Option<_>>().map(|members| Roster {
+    let roster = nodes.collect::<Option<_>>().map(|nodes| Roster {
         replication: state.head.replication,
-        members,
+        nodes,
         ..Roster::default()
     });
-    Ok(roster.filter(|roster| !roster.members.is_empty()))
+    Ok(roster.filter(|roster| !roster.nodes.is_empty()))
 }

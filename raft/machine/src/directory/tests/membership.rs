@@ -368,7 +368,7 @@ proptest! {
         directory.settle(Rebalance::Fully);
         let roster = directory.roster();
         let staying = roster.nodes(NodeState::holds_replicas);
-        let zone = |node: &u64| roster.members[node].zone.clone().ok_or(*node);
+        let zone = |node: &u64| roster.nodes[node].zone.clone().ok_or(*node);
         let zones = |nodes: &[u64]| nodes.iter().map(zone).collect::<BTreeSet<_>>().len();
         let mut counts: BTreeMap<u64, u64> = staying.iter().map(|node| (*node, 0)).collect();
         for group in 1..=24 {

@@ -509,7 +509,7 @@ proptest! {
     }
 
     #[test]
-    fn rows_round_trip(id: [u8; 16], server: [u8; 16], name: String, number: u64, replicas: Vec<u64>, member: bool, zone: Option<String>) {
+    fn rows_round_trip(id: [u8; 16], server: [u8; 16], name: String, number: u64, replicas: Vec<u64>, is_listed: bool, zone: Option<String>) {
         fn check<T: Encode + Decode<()> + PartialEq + std::fmt::Debug>(row: T) {
             let bytes = codec::encode_record(1, &row);
             assert_eq!(codec::decode_record::<T>(1, &bytes).unwrap(), row);
@@ -517,7 +517,7 @@ proptest! {
         }
         check(Server { id, name: name.clone() });
         check(Channel { id, server, name, group: number, replicas, created_ms: number });
-        check(NodeRow { member, zone, channels: number, preferred: number });
+        check(NodeRow { is_listed, zone, channels: number, preferred: number });
         check(Head { next_ordinal: number, next_group: number, clock_ms: number, replication: 3 });
         check(ChannelKey { server, ordinal: number });
     }

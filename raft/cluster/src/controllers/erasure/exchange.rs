@@ -1,0 +1,123 @@
+//! Exchanges reports and lists of changed groups with the peers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_runtime::lock::lock;
+use accord_transport::NodeId;
+use accord_transport::Peer;
+use accord_transport::Rejection;
+use bincode::Decode;
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::Erasure;
+use super::wire;
+use super::wire::Changes;
+use super::wire::Cursor;
+use super::wire::Report;
+use super::wire::Request;
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::rpc::kind;
+
+/// The timeout for a peer's response.
+const DEADLINE: Duration = Duration::from_secs(3);
+
+/// Sends this node's report to each peer whenever it has changed. A peer that restarts gets it in response to
+/// its own first report.
+pub(super) async fn run(erasure: Arc<Erasure>) {
+    let mut sent: BTreeMap<NodeId, Report> = BTreeMap::new();
+    loop {
+        let report = erasure.report();
+        let mut peers = erasure.ctx.peers();
+        peers.retain(|peer| {
+            sent.get(&peer.node())
+                .is_none_or(|it| !it.has_same_content(&report))
+        });
+        sent.retain(|node, _| peers.iter().all(|peer| peer.node() != *node));
+        sent.extend(erasure.send_reports(&peers).await);
+        erasure.next_check().await;
+    }
+}
+
+impl Erasure {
+    /// Handles a peer's `ERASURE` request.
+    ///
+    /// # Errors
+    /// Fails if the request is malformed or the store is closed.
+    pub(crate) async fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, Rejection> {
+        let response = match wire::decode(body).map_err(Rejection::of)? {
+            Request::Report(report) => {
+                self.receive_report(from, report);
+                wire::encode(&self.report())
+            }
+            Request::Changes(cursor) => {
+                wire::encode(&self.changes(cursor).await.map_err(Rejection::of)?)
+            }
+        };
+        Ok(response.into())
+    }
+
+    /// Exchanges reports with those of `peers` that are up. Returns the report that each one has received.
+    pub(super) async fn send_reports(&self, peers: &[Peer]) -> Vec<(NodeId, Report)> {
+        let exchanges = peers.iter().map(|peer| async move {
+            let report = self.report();
+            let response = ask(peer, &Request::Report(report.clone())).await?;
+            self.receive_report(peer.node(), response);
+            Some((peer.node(), report))
+        });
+        join_all(exchanges).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the groups that have changed on a node since `cursor`, or `None` if the node does not respond.
+    pub(super) async fn changes_on(&self, node: NodeId, cursor: Option<Cursor>) -> Option<Changes> {
+        match self.ctx.peer(node) {
+            Some(peer) => ask(&peer, &Request::Changes(cursor)).await,
+            None => self.changes(cursor).await.ok(),
+        }
+    }
+
+    async fn changes(&self, cursor: Option<Cursor>) -> Result<Changes, ReadError> {
+        // A review is queued before its entry is acknowledged, but listed only once it is written.
+        self.ctx
+            .store
+            .erasure_cutoff()
+            .await
+            .map_err(storage_error)?;
+        let process = self.process;
+        let place = cursor.filter(|it| it.process == process).map(|it| it.place);
+        let (groups, next) = self.ctx.store.changed_groups(place.unwrap_or(u64::MAX));
+        Ok(Changes {
+            groups: place
+                .and(groups)
+                .map(|groups| groups.iter().map(|group| group.0).collect()),
+            next: Cursor {
+                process,
+                place: next,
+            },
+        })
+    }
+
+    fn receive_report(&self, from: NodeId, report: Report) {
+        self.learn_requests(&report.requested);
+        let mut state = lock(&self.state);
+        // A response can arrive after a later request of the same peer.
+        if state
+            .reports
+            .get(&from)
+            .is_none_or(|known| !report.is_older_than(known))
+        {
+            state.reports.insert(from, report);
+        }
+    }
+}
+
+async fn ask<T: Decode<()>>(peer: &Peer, request: &Request) -> Option<T> {
+    if !peer.is_up() {
+        return None;
+    }
+    let response = peer.call(kind::ERASURE, wire::encode(request).into(), DEADLINE);
+    wire::decode(&response.await.ok()?).ok()
+}

@@ -1,0 +1,100 @@
+//! Hibernation: the replicas of an idle channel close on all nodes until a client uses the channel again
+//! (docs/adr/0016).
+//!
+//! ```text
+//! sweep ─ policy ─▶ poll the followers ─ caught up ─▶ retire ─▶ close ─▶ notify the followers
+//! ```
+//!
+//! A hibernating group uses no memory, except for one bit on its last leader. Any client request or peer
+//! message for the group wakes it.
+
+mod absences;
+mod close;
+mod policy;
+mod returned;
+pub(crate) mod sweep;
+
+use std::sync::Arc;
+
+use accord_consensus::LeaderPosition;
+use accord_machine::DIRECTORY;
+use accord_storage::GroupId;
+use accord_transport::codec::Malformed;
+use bytes::Bytes;
+
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::groups::group::Group;
+use crate::health::recovery::Recovery;
+use crate::rpc::hibernation;
+use crate::rpc::hibernation::CaughtUp;
+use absences::Absences;
+
+pub(crate) struct Hibernation {
+    ctx: Arc<Context>,
+    groups: Arc<Groups>,
+    recovery: Arc<Recovery>,
+    absences: Absences,
+}
+
+impl Hibernation {
+    pub(crate) fn new(groups: &Arc<Groups>, recovery: &Arc<Recovery>) -> Arc<Hibernation> {
+        Arc::new(Hibernation {
+            ctx: Arc::clone(&groups.ctx),
+            groups: Arc::clone(groups),
+            recovery: Arc::clone(recovery),
+            absences: Absences::default(),
+        })
+    }
+
+    /// Handles a `CAUGHT_UP` request. Reports for each group whether the local replica has caught up with the
+    /// leader, and how long the group has been idle on this node.
+    ///
+    /// # Errors
+    /// If the request is malformed.
+    pub(crate) fn handle_caught_up(&self, body: &[u8]) -> Result<Bytes, Malformed> {
+        let now_ms = self.ctx.now_ms();
+        let asleep = CaughtUp {
+            has_caught_up: false,
+            unused_ms: now_ms,
+        };
+        let answers = hibernation::decode(body)?.into_iter().map(|idle| {
+            let look = |group: &Group| CaughtUp {
+                has_caught_up: is_caught_up_to(group, idle.place()),
+                unused_ms: now_ms.saturating_sub(group.used_ms()),
+            };
+            let found = self.groups.registry.look(GroupId(idle.group), look);
+            found.unwrap_or(asleep)
+        });
+        Ok(hibernation::encode_caught_up(&answers.collect()))
+    }
+
+    /// Handles a `HIBERNATE` request: closes the local replicas of groups that their leader has closed.
+    ///
+    /// A replica closes even if it was used after the `CAUGHT_UP` request. It cannot stay open without its
+    /// leader, and the next use wakes both.
+    ///
+    /// # Errors
+    /// If the request is malformed.
+    pub(crate) fn hibernate(&self, body: &[u8]) -> Result<(), Malformed> {
+        for idle in hibernation::decode(body)? {
+            let id = GroupId(idle.group);
+            let may = |group: &Group| is_caught_up_to(group, idle.place());
+            if id != DIRECTORY
+                && let Some(retired) = self.groups.registry.retire(id, may)
+            {
+                close::begin(&self.groups, retired, close::Log::Kept);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the replica follows the given leader, and has stored and applied that leader's whole log.
+fn is_caught_up_to(group: &Group, place: LeaderPosition) -> bool {
+    !group.is_recovering()
+        && group.open_replica().is_some_and(|replica| {
+            let consensus = &replica.consensus;
+            consensus.place() == Some(place) && consensus.is_settled()
+        })
+}

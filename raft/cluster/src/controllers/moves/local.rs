@@ -1,0 +1,215 @@
+//! Follows the directory's log of placement changes on this node. It reroutes groups and sockets at once, and then
+//! releases the replicas that have moved away.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_machine::channel;
+use accord_machine::directory;
+use accord_machine::directory::moves;
+use accord_runtime::pause;
+use accord_runtime::vital;
+use accord_storage::GroupId;
+use futures_util::StreamExt;
+use futures_util::TryStreamExt;
+use futures_util::stream;
+use tokio::sync::oneshot;
+use tokio::sync::watch;
+
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::groups::feed;
+use crate::groups::group::Replica;
+use crate::groups::holding;
+use crate::rpc::kind;
+
+/// The number of placement changes after which this node has released its replicas.
+const RELEASED_FACT: &str = "placements released";
+/// The number of changes, or of groups, that are read at a time.
+const PAGE: u64 = 1_024;
+/// The maximum number of replicas that are released at once. They share an fsync.
+const RELEASES_MAX: usize = 64;
+/// The interval between checks whether a feed still has subscribers.
+const FEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay after a storage error, which is logged each time.
+const ERROR_DELAY: Duration = Duration::from_secs(10);
+
+/// The feeds that replace released replicas, at most one per group. Dropping a sender ends its feed.
+type Feeds = BTreeMap<GroupId, oneshot::Sender<()>>;
+
+pub(super) async fn run(groups: &Arc<Groups>, directory: &Replica) {
+    // Groups may have loaded their placements already, so begin with no change rerouted.
+    let rerouted = watch::Sender::new(0);
+    let mut feeds = Feeds::new();
+    loop {
+        let result = tokio::try_join!(
+            reroute(groups, directory, &rerouted, &mut feeds),
+            release(groups, &rerouted)
+        );
+        if let Err(error) = result
+            && error != ReadError::Stopping
+        {
+            tracing::error!(%error, "this node cannot follow the moves of replicas");
+        }
+        pause(ERROR_DELAY).await;
+    }
+}
+
+async fn reroute(
+    groups: &Arc<Groups>,
+    directory: &Replica,
+    rerouted: &watch::Sender<u64>,
+    feeds: &mut Feeds,
+) -> Result<(), ReadError> {
+    let ctx = &groups.ctx;
+    let mut progress = directory.consensus.progress();
+    loop {
+        let (seen, revision) = (
+            *rerouted.borrow(),
+            moves::revision(&directory.rows).map_err(storage_error)?,
+        );
+        if revision > seen {
+            let in_use = || {
+                let awake = groups.registry.survey(|group| group.id);
+                awake.into_iter().chain(ctx.delivery.followed()).collect()
+            };
+            let listed = match revision - seen <= PAGE {
+                true => changed(ctx, seen, revision)?,
+                false => None,
+            };
+            for id in listed.unwrap_or_else(in_use) {
+                reroute_group(groups, id, feeds)?;
+            }
+            feeds.retain(|_, hold| !hold.is_closed());
+            rerouted.send_replace(revision);
+        }
+        progress.changed().await.map_err(|_| ReadError::Stopping)?;
+    }
+}
+
+/// Returns the groups that changed after the revision `seen` up to `last`, or `None` if the log has lost some.
+fn changed(ctx: &Context, seen: u64, last: u64) -> Result<Option<BTreeSet<GroupId>>, ReadError> {
+    let rows = ctx.directory_rows();
+    let groups =
+        (seen + 1..=last).map(|revision| Ok(moves::changed(&rows, revision)?.map(GroupId)));
+    groups
+        .collect::<Result<_, accord_machine::MachineError>>()
+        .map_err(storage_error)
+}
+
+fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result<(), ReadError> {
+    let ctx = &groups.ctx;
+    if groups.registry.look(id, |_| ()).is_some() {
+        let group = groups.get(id);
+        group.load_record();
+        group.reload_placement();
+        group.check_leader();
+        groups.elections.placement_changed(&group);
+    }
+    // Sockets that attach from now on see the new placement. The earlier ones may rely on the local replica.
+    if ctx.delivery.follows(id)
+        && let Some((record, placement)) =
+            moves::placed_channel(&ctx.directory_rows(), id.0).map_err(storage_error)?
+        && placement.has_moved
+        && !placement.voters.contains(&ctx.node())
+        && (record.replicas.contains(&ctx.node())
+            || holding::has_replica(&ctx.store, id).map_err(storage_error)?)
+        && !ctx.store.is_destroyed(id).map_err(storage_error)?
+    {
+        let head = ctx
+            .store
+            .state_row(id, &channel::head_key())
+            .map_err(storage_error)?;
+        // The stored head may be stale. That is harmless, because delivery skips duplicates.
+        let after = channel::decode_head(head.as_deref())
+            .map_err(storage_error)?
+            .pos();
+        let ctx = Arc::clone(ctx);
+        let (hold, held) = oneshot::channel();
+        feeds.insert(id, hold);
+        let following = async move {
+            let unsubscribed = async {
+                while ctx.delivery.follows(id) {
+                    tokio::time::sleep_until(ctx.next_beat(FEED_CHECK_INTERVAL)).await;
+                }
+            };
+            tokio::select! {
+                () = feed::run(Arc::clone(&ctx), Arc::new(record), after, held) => {}
+                () = unsubscribed => {}
+            }
+        };
+        tokio::spawn(vital::task("feed", following));
+    }
+    Ok(())
+}
+
+async fn release(groups: &Arc<Groups>, rerouted: &watch::Sender<u64>) -> Result<(), ReadError> {
+    let ctx = &groups.ctx;
+    let fact = ctx.store.fact(RELEASED_FACT).map_err(storage_error)?;
+    let mut done = fact.and_then(|fact| kind::number(&fact)).unwrap_or(0);
+    let mut rerouted = rerouted.subscribe();
+    loop {
+        let waited = rerouted
+            .wait_for(|rerouted| *rerouted > done)
+            .await
+            .map(|it| *it);
+        let revision = waited.map_err(|_| ReadError::Stopping)?;
+        let last = revision.min(done + PAGE);
+        done = match changed(ctx, done, last)? {
+            Some(ids) => release_among(groups, &mut rerouted, ids.into_iter().collect())
+                .await
+                .map(|()| last)?,
+            None => {
+                let next = directory::next_group(&ctx.directory_rows()).map_err(storage_error)?;
+                for first in (0..next.div_ceil(PAGE)).map(|page| page * PAGE) {
+                    release_among(
+                        groups,
+                        &mut rerouted,
+                        (first..first + PAGE).map(GroupId).collect(),
+                    )
+                    .await?;
+                }
+                revision
+            }
+        };
+        // The releases are durable already, and repeating them is harmless.
+        ctx.store
+            .set_fact_unsynced(RELEASED_FACT, done.to_le_bytes().to_vec());
+    }
+}
+
+async fn release_among(
+    groups: &Arc<Groups>,
+    rerouted: &mut watch::Receiver<u64>,
+    ids: Vec<GroupId>,
+) -> Result<(), ReadError> {
+    let all = Arc::clone(groups);
+    let find = move || {
+        let moved = ids
+            .into_iter()
+            .map(|id| Ok(all.has_moved_away(id)?.then_some(id)));
+        moved
+            .filter_map(Result::transpose)
+            .collect::<Result<Vec<_>, ReadError>>()
+    };
+    let moved = accord_runtime::blocking(find)
+        .await
+        .map_err(|_| ReadError::Stopping)??;
+    // The placements may be later than the changes that listed them. Sockets must get their feeds first.
+    let revision = moves::revision(&groups.ctx.directory_rows()).map_err(storage_error)?;
+    let waited = rerouted
+        .wait_for(|rerouted| *rerouted >= revision)
+        .await
+        .map(drop);
+    waited.map_err(|_| ReadError::Stopping)?;
+    let release = |id| groups.release(id, move || groups.has_moved_away(id));
+    stream::iter(moved)
+        .map(release)
+        .buffer_unordered(RELEASES_MAX)
+        .try_collect()
+        .await
+}

@@ -1,0 +1,430 @@
+//! The task that recovers the groups of a rejoining node: first the directory, then every channel that the
+//! directory places on this node, a few at a time.
+
+pub(crate) mod news;
+pub(crate) mod plan;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_machine::directory;
+use accord_machine::directory::moves;
+use accord_runtime::pause;
+use accord_storage as storage;
+use accord_storage::GroupId;
+use accord_transport::NodeId;
+use accord_transport::Rejection;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::Instant;
+use tokio::time::timeout;
+
+use crate::api::Consistency;
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::context::Context;
+use crate::groups::Groups;
+use crate::groups::group::Group;
+use crate::groups::group::GroupHandle;
+use crate::groups::group::Replica;
+use crate::groups::recovery::promise::INQUIRY_DEADLINE;
+use crate::groups::recovery::promise::others;
+use crate::groups::recovery::rules;
+use crate::groups::recovery::survivors::old_stores::OldStores;
+use crate::groups::recovery::survivors::source;
+use crate::health::recovery::Recovery;
+use crate::rpc::kind;
+use crate::rpc::status::StatusResponse;
+use crate::witness::Witness;
+
+/// The maximum number of groups that recover concurrently: enough to hide network latency, and few enough
+/// that each receives its snapshot soon.
+const CONCURRENT_GROUPS_MAX: usize = 16;
+/// Bounds of the timeout for one catch-up attempt, which doubles on each retry. The first timeout is short: a
+/// woken leader makes contact sooner than that, and otherwise another node must be tried. Later timeouts
+/// leave time to fetch a large backlog.
+const CATCH_UP_MIN: Duration = Duration::from_secs(1);
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+/// The maximum number of consecutive attempts for one group, about twelve seconds in total. The group then
+/// moves to the back of the queue.
+const TRIES_MAX: usize = 4;
+/// The delay before retrying a step that depends on another node.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The interval between progress messages in the log.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Recovers all groups. Returns early if the node stops or its store fails.
+pub(crate) async fn run(
+    groups: Arc<Groups>,
+    recovery: Arc<Recovery>,
+    witness: Arc<Witness>,
+    old_stores: Arc<OldStores>,
+) {
+    tracing::warn!(
+        incarnation = recovery.incarnation(),
+        "this node has rejoined with an empty disk: it will not vote in a group until it has caught up"
+    );
+    let began = Instant::now();
+    let rejoin = Rejoin {
+        ctx: Arc::clone(&groups.ctx),
+        groups,
+        recovery,
+        witness,
+        old_stores,
+    };
+    match rejoin.recover_all().await {
+        Ok(groups) => {
+            let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+            tracing::info!(
+                groups,
+                took_ms,
+                "all groups of this node have recovered: the rejoin is complete"
+            );
+        }
+        Err(ReadError::Stopping) => {}
+        Err(error) => tracing::error!(%error, "the recovery of this node failed"),
+    }
+}
+
+struct Rejoin {
+    ctx: Arc<Context>,
+    groups: Arc<Groups>,
+    recovery: Arc<Recovery>,
+    witness: Arc<Witness>,
+    old_stores: Arc<OldStores>,
+}
+
+impl Rejoin {
+    async fn recover_all(&self) -> Result<usize, ReadError> {
+        let directory = self.groups.directory();
+        let recovers = directory.is_recovering();
+        let replica = loop {
+            let attempt = async {
+                let source = self.source_of(&directory).await?;
+                self.catch_up(&directory, source).await
+            };
+            match attempt.await {
+                // Retry indefinitely: no channel can recover before the directory.
+                Err(ReadError::Recovering) => {}
+                other => break other?,
+            }
+        };
+        if recovers {
+            let unaffected_from = directory::next_group(&replica.rows).map_err(storage_error)?;
+            self.persist(move |recovery| recovery.mark_directory_recovered(unaffected_from))
+                .await?;
+            become_voter(&directory, &replica);
+            self.report_lost_writes(&directory).await;
+        }
+        let here = self.groups_to_recover(&replica).await?;
+        let total = here.len();
+        self.recovery.set_groups_left(total as u64);
+        tracing::info!(groups = total, "the directory has recovered");
+        let mut waiting = VecDeque::from(here);
+        let mut recovering = FuturesUnordered::new();
+        let mut logged_at = Instant::now();
+        let mut blocked_in_a_row = 0;
+        loop {
+            while recovering.len() < CONCURRENT_GROUPS_MAX
+                && let Some(id) = waiting.pop_front()
+            {
+                recovering.push(async move { (id, self.recover(id).await) });
+            }
+            match recovering.next().await {
+                None => break,
+                // The group may be waiting for a node that stays down for long. Requeue it, so that other
+                // groups can proceed.
+                Some((id, Err(ReadError::Recovering))) => {
+                    waiting.push_back(id);
+                    blocked_in_a_row += 1;
+                    // All remaining groups are blocked, so start participating in the recovered groups.
+                    if blocked_in_a_row > waiting.len() + recovering.len() {
+                        self.resume_participation();
+                    }
+                    continue;
+                }
+                Some((_, recovered)) => recovered?,
+            }
+            blocked_in_a_row = 0;
+            let left = self.recovery.count_recovered();
+            if logged_at.elapsed() >= LOG_INTERVAL {
+                logged_at = Instant::now();
+                tracing::info!(left, total, "groups are recovering");
+            }
+        }
+        self.persist(Recovery::complete).await?;
+        self.resume_participation();
+        let old_stores = Arc::clone(&self.old_stores);
+        drop(accord_runtime::blocking(move || old_stores.close()));
+        Ok(total)
+    }
+
+    /// Notifies the peers that this node participates in channels again.
+    fn resume_participation(&self) {
+        if self.recovery.resume_participation() {
+            for node in self.ctx.nodes() {
+                news::report(&self.recovery, &self.witness, node);
+            }
+        }
+    }
+
+    /// Lists the local groups that still need recovery. Returns only ids, because the list can be very long
+    /// and few groups are processed at a time.
+    async fn groups_to_recover(&self, replica: &Arc<Replica>) -> Result<Vec<GroupId>, ReadError> {
+        let (recovery, replica) = (Arc::clone(&self.recovery), Arc::clone(replica));
+        let (this_node, store) = (self.ctx.node(), self.ctx.store.clone());
+        let scan = move || {
+            let mut here = Vec::new();
+            for id in 1..recovery.unaffected_from() {
+                let found = moves::placed_channel(&replica.rows, id).map_err(storage_error)?;
+                // A partial copy from before a restart must be released, if its channel has moved away since.
+                let has_local_replica = found.is_some_and(|(_, placement)| {
+                    placement.is_held_by(this_node)
+                        || (placement.has_moved
+                            && store.vote(GroupId(id)).is_ok_and(|it| it.is_some()))
+                });
+                if has_local_replica && !recovery.is_marked(GroupId(id)) {
+                    here.push(GroupId(id));
+                }
+            }
+            Ok(here)
+        };
+        let scanned = accord_runtime::blocking(scan).await;
+        scanned.unwrap_or(Err(ReadError::Stopping))
+    }
+
+    async fn recover(&self, id: GroupId) -> Result<(), ReadError> {
+        if self.groups.is_deleted(id)? {
+            return Ok(());
+        }
+        // The group has committed a membership without this node since the loss, so nothing that was lost matters.
+        // This node is admitted to no group before its recovery is complete.
+        if self.groups.has_moved_away(id)?
+            || self.ctx.store.is_destroyed(id).map_err(storage_error)?
+        {
+            return self.groups.release(id, || Ok(true)).await;
+        }
+        let group = &self.groups.get(id);
+        group.load_record();
+        group.reload_placement();
+        let holders = group.holders().unwrap_or_default();
+        let source = self.source_of(group).await?;
+        if source.is_some_and(|source| !holders.contains(&source)) {
+            // No copy has survived, and all replicas start empty.
+            self.report_lost_writes(group).await;
+            self.persist(move |recovery| recovery.mark(id)).await?;
+            group.set_recovered();
+            if let Some(replica) = group.open_replica() {
+                become_voter(group, &replica);
+            }
+            return Ok(());
+        }
+        if let Some(source) = self.witness.repair_source(id) {
+            // The source needs this node's vote.
+            self.resume_participation();
+            if source == self.ctx.node() {
+                // This node is the source: no replica has more than it has already fetched, which may be
+                // nothing.
+                self.persist(move |recovery| recovery.mark(id)).await?;
+                group.set_recovered();
+                if let Some(replica) = group.open_replica() {
+                    become_voter(group, &replica);
+                }
+                return Ok(());
+            }
+        }
+        let replica = self.catch_up(group, source).await?;
+        self.persist(move |recovery| recovery.mark(id)).await?;
+        become_voter(group, &replica);
+        self.report_lost_writes(group).await;
+        tracing::debug!(group = group.id.0, "a group has recovered");
+        Ok(())
+    }
+
+    /// Returns the only node whose state of the group matters after `accord recover`. If that is this node, imports
+    /// its old copy.
+    ///
+    /// # Errors
+    /// `Recovering` if the call must be retried.
+    async fn source_of(&self, group: &GroupHandle) -> Result<Option<NodeId>, ReadError> {
+        let sole = self.witness.sole_source();
+        if sole.is_none() && !self.old_stores.predate_recovery() {
+            return Ok(None);
+        }
+        let found = match source::chosen(&self.witness, group.id).await {
+            Ok(Some(node)) if node == self.ctx.node() => {
+                self.import(group).await.map(|()| Some(node))
+            }
+            chosen => chosen.map(|chosen| sole.map(|sole| chosen.unwrap_or(sole))),
+        };
+        if let Err(why) = &found {
+            if self.recovery.should_log() {
+                tracing::warn!(group = group.id.0, "a group cannot recover yet: {why}");
+            }
+            self.pause().await?;
+        }
+        found.map_err(|_| ReadError::Recovering)
+    }
+
+    async fn import(&self, group: &GroupHandle) -> Result<(), Rejection> {
+        if self.witness.repairs.are_incomplete() {
+            return Err("the records of channel repairs are still arriving".into());
+        }
+        // The other voters need this node.
+        self.resume_participation();
+        let _closed = group.lock_replica().await;
+        if self
+            .ctx
+            .store
+            .vote(group.id)
+            .map_err(Rejection::of)?
+            .is_some()
+        {
+            return Ok(());
+        }
+        let stored = self.ctx.store.group(group.id).map_err(Rejection::of)?;
+        let (old_stores, into) = (Arc::clone(&self.old_stores), stored.clone());
+        let voters = group.placement().map(|it| it.voters.clone());
+        let imported =
+            accord_runtime::blocking(move || old_stores.import(&into, voters.as_deref()));
+        let imported = imported.await.map_err(Rejection::of)?;
+        if let Err(error) = &imported
+            && stored.is_pristine()
+        {
+            tracing::error!(group = group.id.0, %error, "the recovery continues without this node's old copy of a group");
+            source::withdraw(&self.witness, group.id).await?;
+        }
+        stored.released().await;
+        imported
+    }
+
+    /// Warns if the recovery has continued a group without writes that this node's old store has.
+    async fn report_lost_writes(&self, group: &Group) {
+        let (old_stores, id) = (Arc::clone(&self.old_stores), group.id);
+        if old_stores.predate_recovery()
+            && let Ok(Some(dir)) =
+                accord_runtime::blocking(move || old_stores.with_lost_writes(id)).await
+        {
+            let name = match group.record() {
+                Some(channel) => format!("channel {}", uuid::Uuid::from_bytes(channel.id)),
+                None => "the directory".to_owned(),
+            };
+            tracing::warn!(
+                "the recovered cluster lacks writes to {name} that are in {}. Keep that folder if you need them",
+                dir.display()
+            );
+        }
+    }
+
+    /// Opens the replica, running the inquiry first if needed, and catches it up with a leader.
+    ///
+    /// # Errors
+    /// `Recovering` if the other replicas are not ready. The call can be retried, and keeps the saved vote
+    /// and the fetched entries.
+    async fn catch_up(
+        &self,
+        group: &GroupHandle,
+        source: Option<NodeId>,
+    ) -> Result<Arc<Replica>, ReadError> {
+        let replica = match group.open_replica_once().await {
+            Ok(replica) => replica,
+            Err(ReadError::Stopping) => return Err(ReadError::Stopping),
+            Err(error) => {
+                if error != ReadError::Recovering && self.recovery.should_log() {
+                    tracing::warn!(group = group.id.0, %error, "a group cannot recover yet");
+                }
+                self.pause().await?;
+                return Err(ReadError::Recovering);
+            }
+        };
+        if source == Some(self.ctx.node()) {
+            // The group continues from this replica, so it has nothing to wait for.
+            become_voter(group, &replica);
+        }
+        let mut confirmed = 0;
+        let mut tries = 0;
+        let mut within = CATCH_UP_MIN;
+        if replica.consensus.leadership().confirmed().is_none() {
+            self.wake_leader(group, source).await;
+        }
+        while confirmed < rules::CONFIRMATIONS {
+            let caught_up = group.caught_up(Consistency::Linearizable);
+            let error = match timeout(within, caught_up).await {
+                Ok(Ok(_)) => {
+                    confirmed += 1;
+                    continue;
+                }
+                Ok(Err(ReadError::Stopping)) => return Err(ReadError::Stopping),
+                // The channel was deleted, which the next attempt finds out.
+                Ok(Err(ReadError::NotFound)) => return Err(ReadError::Recovering),
+                Ok(Err(error)) => error,
+                Err(_) => ReadError::NoLeader,
+            };
+            tries += 1;
+            within = (within * 2).min(CATCH_UP_MAX);
+            if self.recovery.should_log() {
+                tracing::warn!(group = group.id.0, %error, "a group is still catching up");
+            }
+            if tries == TRIES_MAX {
+                return Err(ReadError::Recovering);
+            }
+            self.wake_leader(group, source).await;
+            self.pause().await?;
+        }
+        Ok(replica)
+    }
+
+    /// Asks the leader to catch this replica up. A leader that is hibernating or on the fast path does so
+    /// only on request.
+    async fn wake_leader(&self, group: &Group, source: Option<NodeId>) {
+        let mut asked = others(group, source);
+        asked.retain(|node| self.ctx.is_up(*node));
+        if let Some(leader) = find_leader(group, &asked).await {
+            asked = vec![leader];
+        }
+        // If no peer knows a leader, send the request to all of them, so that they elect one.
+        for node in asked {
+            // The request itself wakes the group, so the response is ignored.
+            drop(group.ask(node, kind::FALL_BACK, INQUIRY_DEADLINE));
+        }
+    }
+
+    /// Persists recovery progress on a blocking thread, because the write waits for an fsync.
+    async fn persist(
+        &self,
+        persist: impl FnOnce(&Recovery) -> Result<(), storage::Error> + Send + 'static,
+    ) -> Result<(), ReadError> {
+        let recovery = Arc::clone(&self.recovery);
+        let noted = accord_runtime::blocking(move || persist(&recovery)).await;
+        noted.map_or(Err(ReadError::Stopping), |noted| {
+            noted.map_err(storage_error)
+        })
+    }
+
+    async fn pause(&self) -> Result<(), ReadError> {
+        pause(RETRY_DELAY).await;
+        match self.ctx.is_stopping() {
+            true => Err(ReadError::Stopping),
+            false => Ok(()),
+        }
+    }
+}
+
+fn become_voter(group: &Group, replica: &Replica) {
+    group.set_recovered();
+    replica.consensus.allow_elections();
+    group.check_leader();
+}
+
+/// Returns the peer that leads the group, according to the peer with the highest term.
+async fn find_leader(group: &Group, others: &[NodeId]) -> Option<NodeId> {
+    let calls = others.iter().filter_map(|node| {
+        let call = group.ask(*node, kind::STATUS, INQUIRY_DEADLINE)?;
+        Some(async move { StatusResponse::decode(&call.await.ok()?).ok() })
+    });
+    let answers = futures_util::future::join_all(calls).await;
+    let answers = answers.into_iter().flatten().map(|answer| answer.status());
+    let newest = answers.max_by_key(|status| (status.term, status.leader.is_some()))?;
+    newest.leader.filter(|leader| others.contains(leader))
+}

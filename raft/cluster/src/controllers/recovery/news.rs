@@ -1,0 +1,47 @@
+//! Notifies peers whether this node is recovering. During its recovery, they treat it as down in all
+//! channels, so that no group waits for requests that it would reject.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_runtime::pause;
+use accord_runtime::vital;
+use accord_transport::NodeId;
+use bytes::Bytes;
+
+use crate::health::recovery::Recovery;
+use crate::rpc::kind;
+use crate::witness::Witness;
+
+/// The timeout for a report, and the delay before a retry.
+const REPORT_DEADLINE: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Spawns a task that sends this node's recovery status to a peer, retrying until the peer responds or
+/// disconnects.
+pub(crate) fn report(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: NodeId) {
+    if recovery.incarnation() == 0 {
+        return;
+    }
+    let (recovery, witness) = (Arc::clone(recovery), Arc::clone(witness));
+    let reporting = async move {
+        let ctx = &witness.ctx;
+        while let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
+            // After `accord recover`, the source node needs this node to form a quorum.
+            let is_needed = witness.sole_source().is_some();
+            let is_excluded = !is_needed && recovery.is_excluded();
+            let body = Bytes::copy_from_slice(&[u8::from(is_excluded)]);
+            let reported = peer.call(kind::RECOVERS, body, REPORT_DEADLINE);
+            let is_delivered =
+                reported.await.is_ok() && (is_needed || is_excluded == recovery.is_excluded());
+            if is_delivered {
+                return;
+            }
+            pause(RETRY_PAUSE).await;
+            if ctx.is_stopping() {
+                return;
+            }
+        }
+    };
+    tokio::spawn(vital::task("recovery-news", reporting));
+}

@@ -1,0 +1,198 @@
+//! Publishes a replica's committed messages to this node's sockets and to other nodes' feeds.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::Mutex;
+
+use accord_consensus::Commits;
+use accord_machine::AgendaSummary;
+use accord_machine::Committed;
+use accord_machine::Pos;
+use accord_machine::channel::Change;
+use accord_runtime::lock::lock;
+use accord_storage::GroupId;
+use accord_storage::MemoryPool;
+use accord_storage::MemoryReservation;
+use tokio::sync::watch;
+
+use crate::api::Delivery;
+use crate::groups::timers::Timers;
+use crate::groups::timers::waits;
+use crate::health::clocks::Clocks;
+
+/// The maximum number of batches, and of body bytes, cached for feeds that lag slightly. A node-wide budget
+/// may evict batches sooner. Older messages are read from the store.
+const RECENT_MAX: usize = 64;
+const RECENT_BYTES_MAX: usize = 512 * 1024;
+
+pub(crate) struct DeliveryBuffer {
+    delivery: Arc<dyn Delivery>,
+    group: GroupId,
+    timers: Arc<Timers>,
+    clocks: Arc<Clocks>,
+    recent: Mutex<Recent>,
+    heads: Arc<watch::Sender<Pos>>,
+}
+
+#[derive(Default)]
+struct Recent {
+    batches: VecDeque<Arc<Committed>>,
+    kept: MemoryReservation,
+}
+
+impl Recent {
+    fn push(&mut self, batch: Arc<Committed>) {
+        self.kept.add(bytes_of(&batch));
+        self.batches.push_back(batch);
+        while self.batches.len() > RECENT_MAX || self.kept.must_evict(RECENT_BYTES_MAX, 0) {
+            let Some(oldest) = self.batches.pop_front() else {
+                return;
+            };
+            self.kept.remove(bytes_of(&oldest));
+        }
+    }
+
+    fn clear(&mut self) {
+        self.batches.clear();
+        self.kept.clear();
+    }
+}
+
+fn bytes_of(batch: &Committed) -> usize {
+    let bodies = batch.messages.iter().map(|message| {
+        message.body.as_bytes().len() + message.data().map_or(0, |data| data.as_bytes().len())
+    });
+    bodies
+        .chain(batch.changes.iter().map(Change::text_bytes))
+        .sum()
+}
+
+impl DeliveryBuffer {
+    /// Creates a tap. `heads` outlives the replica while a feed is subscribed to it.
+    pub(crate) fn new(
+        delivery: Arc<dyn Delivery>,
+        group: GroupId,
+        heads: Arc<watch::Sender<Pos>>,
+        timers: Arc<Timers>,
+        clocks: Arc<Clocks>,
+        recent: &Arc<MemoryPool>,
+    ) -> Self {
+        DeliveryBuffer {
+            delivery,
+            group,
+            timers,
+            clocks,
+            recent: Mutex::new(Recent {
+                batches: VecDeque::new(),
+                kept: MemoryReservation::of(recent),
+            }),
+            heads,
+        }
+    }
+
+    /// Returns the newest `seq` committed on this node. Its row may not be written yet.
+    pub(crate) fn head(&self) -> u64 {
+        self.pos().seq
+    }
+
+    /// Like [`DeliveryBuffer::head`], but also counts changes.
+    pub(crate) fn pos(&self) -> Pos {
+        *self.heads.borrow()
+    }
+
+    pub(crate) fn heads(&self) -> &Arc<watch::Sender<Pos>> {
+        &self.heads
+    }
+
+    /// Initializes the head when the replica opens.
+    pub(crate) fn begin(&self, head: Pos) {
+        // The replica is already running and may have advanced the head.
+        self.heads
+            .send_modify(|current| *current = head.max(*current));
+    }
+
+    /// Returns up to `limit` events that follow `after`, or `None` if the first is no longer cached.
+    pub(crate) fn recent_after(&self, after: Pos, limit: usize) -> Option<Committed> {
+        let recent = lock(&self.recent);
+        if after < recent.batches.front()?.after {
+            return None;
+        }
+        let batches = recent.batches.iter().filter(|batch| batch.through > after);
+        let events = batches
+            .flat_map(|batch| batch.events())
+            .filter(|event| event.pos() > after);
+        let mut found = Committed::empty(after);
+        events.take(limit).for_each(|event| found.push(event));
+        Some(found)
+    }
+}
+
+impl Commits for DeliveryBuffer {
+    fn committed(&self, batch: &Arc<Committed>) {
+        {
+            let mut recent = lock(&self.recent);
+            recent.push(Arc::clone(batch));
+        }
+        self.delivery.committed(self.group, batch);
+        // Publish the head last, so that a reader that sees it also finds the batch.
+        self.heads.send_replace(batch.through);
+    }
+
+    fn announce(&self) {
+        self.delivery.announce(self.group);
+    }
+
+    fn skipped(&self, head: Pos) {
+        lock(&self.recent).clear();
+        self.delivery.skipped(self.group, head);
+        self.heads.send_replace(head);
+    }
+
+    fn agenda_summary(&self, agenda_summary: &AgendaSummary) {
+        let due_ms = waits::due(agenda_summary, self.clocks.now_ms());
+        self.timers.set_due(self.group, due_ms);
+    }
+
+    fn cancelled(&self, jobs: &[[u8; 16]]) {
+        self.timers.cancelled(self.group, jobs);
+    }
+
+    fn has_listeners(&self) -> bool {
+        // A feed counts as a listener between two of its polls as well.
+        let has_feeds = Arc::strong_count(&self.heads) > 1;
+        has_feeds || self.delivery.follows(self.group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use accord_machine::Message;
+    use accord_machine::Text;
+
+    use super::*;
+
+    fn batch(seq: u64, bytes: usize) -> Arc<Committed> {
+        let message = Message {
+            seq,
+            id: [0; 16],
+            timestamp_ms: 0,
+            username: Text::from("ann"),
+            body: Text::from("x".repeat(bytes)),
+            reply_to: None,
+            agent: None,
+            details: None,
+        };
+        Arc::new(Committed::of_messages(Pos::of(seq - 1), vec![message]))
+    }
+
+    #[test]
+    fn what_is_kept_for_feeds_is_bounded_in_number_and_bytes() {
+        let mut recent = Recent::default();
+        (1..=200).for_each(|seq| recent.push(batch(seq, 10)));
+        assert_eq!(recent.batches.len(), RECENT_MAX);
+        (201..=210).for_each(|seq| recent.push(batch(seq, RECENT_BYTES_MAX / 4)));
+        assert_eq!(recent.batches.len(), 4);
+        recent.push(batch(211, RECENT_BYTES_MAX + 1));
+        assert_eq!((recent.batches.len(), recent.kept.bytes()), (0, 0));
+    }
+}

@@ -1,0 +1,231 @@
+//! Reads the heads of many channels for unread counts. The results may be stale.
+//!
+//! It wakes a channel only if a crash has left entries unapplied, because its stored head then lacks messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_machine::DIRECTORY;
+use accord_machine::channel;
+use accord_machine::directory;
+use accord_machine::directory::moves;
+use accord_runtime::lock::lock;
+use accord_storage::GroupId;
+use accord_transport::NodeId;
+use accord_transport::codec;
+use accord_transport::codec::Malformed;
+use bincode::Decode;
+use bincode::Encode;
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream;
+
+use crate::api::Channel;
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::groups::Groups;
+use crate::rpc::kind;
+
+/// The timeout for a peer. The other replicas' heads then stand in for its own.
+const DEADLINE: Duration = Duration::from_secs(1);
+/// The maximum number of heads in a response. It exceeds the number of channels that a node keeps awake.
+const HEADS_MAX: usize = 100_000;
+const BODY_BYTES_MAX: usize = 8 << 20;
+/// The number of heads that are read without leaving the runtime's thread.
+const INLINE_READS_MAX: usize = 8;
+/// The number of channels that one request wakes at a time after a crash.
+const WAKES_MAX: usize = 16;
+
+/// The bounds of a channel's messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ChannelHead {
+    pub seq: u64,
+    /// Retention has removed the messages up to this `seq`.
+    pub trimmed: u64,
+}
+
+/// Heads by group number.
+pub type Heads = BTreeMap<u64, ChannelHead>;
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Request {
+    Groups(Vec<u64>),
+    /// The channels that are awake on the receiver, and of which the sender has no replica.
+    Awake,
+}
+
+pub(crate) fn encode<T: Encode>(value: &T) -> Bytes {
+    codec::encode(value).into()
+}
+
+pub(crate) fn decode<T: Decode<()>>(body: &[u8]) -> Result<T, Malformed> {
+    codec::decode::<_, BODY_BYTES_MAX>(body)
+}
+
+/// Returns the highest head among each channel's reachable replicas, because one that sleeps may lag. A channel
+/// without a reachable replica is missing from the result.
+pub(crate) async fn of(groups: &Arc<Groups>, channels: &[&Channel]) -> Result<Heads, ReadError> {
+    let (ctx, mut asked) = (&groups.ctx, BTreeMap::<NodeId, Vec<u64>>::new());
+    let rows = ctx.directory_rows();
+    for channel in channels {
+        let placement = moves::placement(&rows, channel).map_err(storage_error)?;
+        for node in placement.voters {
+            asked.entry(node).or_default().push(channel.group);
+        }
+    }
+    let ask = |(node, ids)| async move {
+        match node == ctx.node() {
+            true => read_stored(groups, ids).await.unwrap_or_default(),
+            false => fetch(groups, node, &Request::Groups(ids)).await,
+        }
+    };
+    Ok(highest(join_all(asked.into_iter().map(ask)).await))
+}
+
+/// Returns the heads of the channels that are awake anywhere. `trimmed` is 0 in all of them.
+pub(crate) async fn of_awake(groups: &Arc<Groups>) -> Heads {
+    let (ctx, mut all) = (&groups.ctx, Vec::new());
+    let nodes = ctx.nodes();
+    if ctx.replication() < nodes.len() {
+        let others = nodes.iter().filter(|node| **node != ctx.node());
+        all = join_all(others.map(|node| fetch(groups, *node, &Request::Awake))).await;
+    }
+    all.push(read_awake(groups, None));
+    highest(all)
+}
+
+pub(crate) async fn answer(
+    groups: &Arc<Groups>,
+    from: NodeId,
+    request: Request,
+) -> Result<Heads, ReadError> {
+    match request {
+        Request::Groups(mut ids) => {
+            ids.truncate(HEADS_MAX);
+            read_stored(groups, ids).await
+        }
+        Request::Awake => Ok(read_awake(groups, Some(from))),
+    }
+}
+
+/// Returns the head of the local replica, which is empty if this node has none.
+pub(crate) fn local(groups: &Groups, id: GroupId) -> Result<ChannelHead, ReadError> {
+    let row = groups.ctx.store.state_row(id, &channel::head_key());
+    let head = channel::decode_head(row.map_err(storage_error)?.as_deref());
+    let head = head.map_err(storage_error)?;
+    // A message is acknowledged before its rows can be read.
+    let announced = groups.registry.look(id, |group| group.open_replica());
+    let announced = announced.flatten().map_or(0, |replica| replica.tap.head());
+    Ok(ChannelHead {
+        seq: head.seq.max(announced),
+        trimmed: head.oldest() - 1,
+    })
+}
+
+async fn read_stored(groups: &Arc<Groups>, mut ids: Vec<u64>) -> Result<Heads, ReadError> {
+    ids.retain(|id| *id != DIRECTORY.0);
+    // A store that this process created has survived no crash.
+    if groups.ctx.store.recovered_sequence() > 0 {
+        apply_leftovers(groups, &ids).await?;
+    }
+    let heads = read_each(groups, ids, |groups, id| Ok((id.0, local(groups, id)?)));
+    Ok(heads.await?.into_iter().collect())
+}
+
+/// Wakes those of these channels whose logs have unapplied entries, and waits briefly until they have caught up.
+/// It checks each channel once per process, unless the channel fails to catch up.
+async fn apply_leftovers(groups: &Arc<Groups>, ids: &[u64]) -> Result<(), ReadError> {
+    let next_group = directory::next_group(&groups.ctx.directory_rows()).map_err(storage_error)?;
+    let unchecked: Vec<u64> = {
+        let checked = lock(&groups.checked_heads);
+        let is_unchecked = |id: &u64| *id < next_group && !checked.contains(GroupId(*id));
+        ids.iter().copied().filter(is_unchecked).collect()
+    };
+    if unchecked.is_empty() {
+        return Ok(());
+    }
+    let groups = Arc::clone(groups);
+    // The task outlives a cancelled request, so that no channel is marked without being woken.
+    let catching_up = tokio::spawn(async move {
+        let behind = read_each(&groups, unchecked, |groups, id| {
+            let position = groups.ctx.store.position(id).map_err(storage_error)?;
+            lock(&groups.checked_heads).insert(id);
+            Ok((position.last > position.applied).then_some(id))
+        });
+        let behind = behind.await.unwrap_or_default().into_iter().flatten();
+        let groups = &groups;
+        let catch_up = |id| async move {
+            let group = groups.get(id);
+            group.load_record();
+            if group.can_serve_locally() && group.is_caught_up().await.is_err() {
+                lock(&groups.checked_heads).remove(id);
+            }
+        };
+        stream::iter(behind)
+            .for_each_concurrent(WAKES_MAX, catch_up)
+            .await;
+    });
+    let _ = tokio::time::timeout(DEADLINE / 2, catching_up).await;
+    Ok(())
+}
+
+async fn read_each<T: Send + 'static>(
+    groups: &Arc<Groups>,
+    ids: Vec<u64>,
+    read: fn(&Groups, GroupId) -> Result<T, ReadError>,
+) -> Result<Vec<T>, ReadError> {
+    let (groups, is_short) = (Arc::clone(groups), ids.len() <= INLINE_READS_MAX);
+    let read_all = move || {
+        ids.into_iter()
+            .map(|id| read(&groups, GroupId(id)))
+            .collect()
+    };
+    match is_short {
+        true => read_all(),
+        false => (accord_runtime::blocking(read_all).await).unwrap_or(Err(ReadError::Stopping)),
+    }
+}
+
+/// Skips the channels that `holder` has a replica of.
+fn read_awake(groups: &Groups, holder: Option<NodeId>) -> Heads {
+    let heads = groups.open().into_iter().filter_map(|group| {
+        let is_held = holder.is_some_and(|node| {
+            group
+                .placement()
+                .is_some_and(|it| it.voters.contains(&node))
+        });
+        let replica = group
+            .open_replica()
+            .filter(|_| group.id != DIRECTORY && !is_held)?;
+        let head = ChannelHead {
+            seq: replica.tap.head(),
+            trimmed: 0,
+        };
+        Some((group.id.0, head))
+    });
+    heads.take(HEADS_MAX).collect()
+}
+
+/// Returns no heads if the peer is down or fails.
+async fn fetch(groups: &Groups, node: NodeId, request: &Request) -> Heads {
+    let Some(peer) = groups.ctx.peer(node).filter(|peer| peer.is_up()) else {
+        return Heads::new();
+    };
+    let response = peer.call(kind::HEADS, encode(request), DEADLINE).await;
+    let heads = response.ok().and_then(|body| decode(&body).ok());
+    heads.unwrap_or_default()
+}
+
+fn highest(all: Vec<Heads>) -> Heads {
+    let merge = |mut merged: Heads, heads: Heads| {
+        for (group, head) in heads {
+            let known = merged.entry(group).or_default();
+            known.seq = known.seq.max(head.seq);
+            known.trimmed = known.trimmed.max(head.trimmed);
+        }
+        merged
+    };
+    all.into_iter().reduce(merge).unwrap_or_default()
+}

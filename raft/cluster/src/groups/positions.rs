@@ -1,0 +1,91 @@
+//! Queries the log positions of local and remote replicas without opening them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_machine::directory::deletion;
+use accord_machine::directory::moves;
+use accord_storage::GroupId;
+use accord_storage::LogId;
+use accord_transport::NodeId;
+use accord_transport::Peer;
+use bytes::Bytes;
+
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::context::Context;
+use crate::health::recovery::Recovery;
+use crate::rpc::hibernation;
+use crate::rpc::hibernation::PositionReport;
+use crate::rpc::kind;
+
+/// The timeout for a peer to report the position of one group.
+const END_DEADLINE: Duration = Duration::from_secs(2);
+
+/// Returns the log positions of this node's replicas, in the order of `groups`.
+pub(crate) async fn own(
+    ctx: &Arc<Context>,
+    recovery: &Arc<Recovery>,
+    groups: Vec<GroupId>,
+) -> Result<(Vec<GroupId>, Vec<PositionReport>), ReadError> {
+    let (ctx, recovery) = (Arc::clone(ctx), Arc::clone(recovery));
+    let read = move || {
+        let rows = ctx.directory_rows();
+        let reported = groups.iter().map(|group| {
+            // Read the flag first, so that a replica reported as recovered has its position from after the
+            // recovery.
+            let is_recovering = recovery.may_have_lost_state(*group);
+            let position = ctx.store.position(*group).map_err(storage_error)?;
+            // The replica of a deleted channel must not count toward a majority either.
+            let is_deleted = deletion::is_group_deleted(&rows, group.0);
+            // Nor must one that was released, or is being copied. It may look like an earlier state of itself.
+            let moved = moves::changed_placement(&rows, group.0).map_err(storage_error)?;
+            let has_no_vote = moved.is_some_and(|it| !it.voters.contains(&ctx.node()));
+            let is_recovering =
+                is_recovering || has_no_vote || is_deleted.map_err(storage_error)?;
+            Ok(PositionReport {
+                position,
+                is_recovering,
+            })
+        });
+        let reported: Result<Vec<_>, ReadError> = reported.collect();
+        Ok((groups, reported?))
+    };
+    let result = accord_runtime::blocking(read).await;
+    result.unwrap_or(Err(ReadError::Stopping))
+}
+
+/// Requests a peer's log positions, and returns them in the order of `groups`.
+///
+/// # Errors
+/// `NoLeader` if the request fails or times out, `Storage` if the response is malformed.
+pub(crate) async fn fetch(
+    peer: &Peer,
+    groups: &[GroupId],
+    deadline: Duration,
+) -> Result<Vec<PositionReport>, ReadError> {
+    let question = hibernation::encode_groups(groups.iter().copied());
+    let answer = peer.call(kind::POSITIONS, question, deadline).await;
+    let answer = answer.map_err(|_| ReadError::NoLeader)?;
+    hibernation::decode_positions(&answer).map_err(storage_error)
+}
+
+/// Returns the id of a peer's last log entry in a group, or `None` if the log is empty or the request fails.
+pub(crate) async fn end_of_log(ctx: &Context, node: NodeId, group: GroupId) -> Option<LogId> {
+    let reported = fetch(&ctx.peer(node)?, &[group], END_DEADLINE).await;
+    reported.ok()?.first()?.position.last
+}
+
+/// Handles a peer's `POSITIONS` request.
+///
+/// # Errors
+/// If the request is malformed, or the groups cannot be read.
+pub(crate) async fn answer(
+    ctx: &Arc<Context>,
+    recovery: &Arc<Recovery>,
+    body: &[u8],
+) -> Result<Bytes, ReadError> {
+    let groups = hibernation::decode_groups(body).map_err(storage_error)?;
+    let (_, positions) = own(ctx, recovery, groups).await?;
+    Ok(hibernation::encode_positions(&positions))
+}
