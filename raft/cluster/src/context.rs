@@ -193,3 +193,15 @@ impl Context {
         tokio::spawn(vital::lifelong(name, task, move || ctx.is_stopping()));
     }
 }
+
+/// Reads a fact that holds one integer.
+///
+/// # Errors
+/// If the store cannot be read.
+pub(crate) fn stored_number(
+    store: &Store,
+    name: &str,
+) -> Result<Option<u64>, accord_storage::Error> {
+    let bytes = store.fact(name)?.and_then(|bytes| bytes.try_into().ok());
+    Ok(bytes.map(u64::from_le_bytes))
+}

@@ -1,44 +1,33 @@
 //! Entry points for the fuzz targets. Each takes arbitrary bytes, as from a peer or the log, and checks
 //! invariants. They are compiled for tests, which replay the stored corpus, and with the feature `fuzzing`.
 
+use std::sync::LazyLock;
+
+use accord_machine::Batch;
+use accord_machine::COMMANDS_PER_BATCH_MAX;
+use accord_machine::Kind;
+use accord_machine::encode_part;
+use accord_machine::testing::Replicas;
+use accord_transport::fuzzing::assert_round_trip;
 use bytes::Bytes;
+
+use crate::controllers::backup;
+use crate::controllers::backup::wire::ReadBackup;
+use crate::controllers::erasure;
+use crate::controllers::erasure::wire::AskErasure;
+use crate::groups::group::submit::Submit;
+use crate::groups::group::submit::Submitted;
+use crate::node::peers;
+use crate::node::services::Services;
+use crate::roster;
+use crate::rpc::Request;
+use crate::rpc::handlers::Handlers;
+use crate::witness::wire::Introduce;
 
 #[cfg(feature = "fuzzing")]
 pub use accord_transport::fuzzing::peer_frame;
 #[cfg(feature = "fuzzing")]
 pub use accord_transport::fuzzing::peer_hello;
-
-use accord_machine::Batch;
-use accord_machine::COMMANDS_PER_BATCH_MAX;
-use accord_machine::Kind;
-use accord_machine::Message;
-use accord_machine::Response;
-use accord_machine::Text;
-use accord_machine::encode_part;
-use accord_machine::testing::Replicas;
-use accord_transport::fuzzing::assert_round_trip;
-
-use crate::api::*;
-use crate::controllers::backup;
-use crate::controllers::erasure;
-use crate::controllers::moves;
-use crate::controllers::retention::preview;
-use crate::groups::group::submit::Submitted;
-use crate::groups::heads;
-use crate::groups::recovery::survivors;
-use crate::health::vitals::report::Report;
-use crate::roster;
-use crate::rpc::agenda;
-use crate::rpc::feed::FeedRequest;
-use crate::rpc::feed::FollowRequest;
-use crate::rpc::feed::Update;
-use crate::rpc::hibernation;
-use crate::rpc::messages::ReadRequest;
-use crate::rpc::messages::decode_response;
-use crate::rpc::messages::encode_response;
-use crate::rpc::query;
-use crate::rpc::query::QueryRequest;
-use crate::rpc::status::StatusResponse;
 
 /// The number of times that a batch is applied. The second round exercises deduplication.
 const ROUNDS: usize = 2;
@@ -89,87 +78,27 @@ fn check_commands_round_trip(batch: &Batch<'_>) {
     }
 }
 
-fn move_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
-    assert_round_trip(body, moves::wire::decode::<T>, |it| {
-        moves::wire::encode(&it)
-    });
-}
-
-fn survivors_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
-    assert_round_trip(body, survivors::wire::decode::<T>, |it| {
-        accord_transport::codec::encode(&it).into()
-    });
-}
-
-fn backup_body<T: bincode::Encode + bincode::Decode<()>>(body: &[u8]) {
-    assert_round_trip(body, backup::wire::decode::<T>, |it| {
-        backup::wire::encode(&it)
-    });
-}
-
-/// Decodes the body of a peer request or response. The first byte selects its kind.
+/// Decodes the body of a peer request and of its response. The first byte is the request's number. It also selects
+/// among the values that requests carry as raw bytes.
 pub fn peer_body(bytes: &[u8]) {
+    static HANDLERS: LazyLock<Handlers<Services>> = LazyLock::new(peers::handlers);
     accord_consensus::fuzzing::peer_body(bytes);
-    let Some((kind, body)) = bytes.split_first() else {
+    let Some((&number, body)) = bytes.split_first() else {
         return;
     };
-    match kind {
-        32 => move_body::<moves::wire::Admit>(body),
-        33 => move_body::<moves::wire::Advance>(body),
-        34 => move_body::<moves::wire::Step>(body),
-        35 => move_body::<moves::wire::Report>(body),
-        36 => roster::fuzz_fingerprint(body),
-        37 => backup_body::<backup::wire::Reports>(body),
-        38 => backup_body::<backup::wire::Read>(body),
-        39 => backup_body::<backup::wire::Piece>(body),
-        40 => backup::frame::fuzz(body),
-        41 => assert_round_trip(body, heads::decode::<heads::Request>, |it| {
-            heads::encode(&it)
-        }),
-        42 => assert_round_trip(body, heads::decode::<heads::Heads>, |it| heads::encode(&it)),
-        43 => assert_round_trip(body, heads::decode::<preview::Request>, |it| {
-            heads::encode(&it)
-        }),
-        44 => assert_round_trip(body, heads::decode::<preview::Counts>, |it| {
-            heads::encode(&it)
-        }),
-        45 => survivors_body::<survivors::wire::Question>(body),
-        46 => survivors_body::<survivors::wire::Survey>(body),
-        47 => survivors_body::<survivors::wire::Offer>(body),
-        _ => {}
-    }
-    match kind % 32 {
-        9 => assert_round_trip(
+    HANDLERS.fuzz(number, body);
+    match number {
+        Submit::KIND => assert_round_trip(
             body,
             |bytes| Submitted::decode(bytes).ok_or(()),
             |answer| answer.encode(),
         ),
-        10 => assert_round_trip(body, ReadRequest::decode, |request| request.encode()),
-        11 => assert_round_trip(body, FeedRequest::decode, |request| request.encode()),
-        12 => assert_round_trip(
-            body,
-            |bytes| Ok::<_, ()>(decode_response(bytes)),
-            encode_response,
-        ),
-        13 => assert_round_trip(body, StatusResponse::decode, |answer| answer.encode()),
-        18 => hibernation::fuzzing::idle(body),
-        19 => hibernation::fuzzing::caught_up(body),
-        20 => hibernation::fuzzing::groups(body),
-        21 => hibernation::fuzzing::positions(body),
-        22 => assert_round_trip(body, agenda::Request::decode, |request| request.encode()),
-        23 => assert_round_trip(
-            body,
-            |bytes| Ok::<_, ()>(agenda::decode_response(bytes)),
-            agenda::encode_response,
-        ),
-        24 => assert_round_trip(body, QueryRequest::decode, |request| request.encode()),
-        25 => assert_round_trip(body, FollowRequest::decode, |request| request.encode()),
-        26 => drop(query::decode_response::<crate::Messages>(body)),
-        27 => drop(query::decode_response::<Update>(body)),
-        28 => erasure_body::<erasure::wire::Request>(body),
-        29 => erasure_body::<erasure::wire::Report>(body),
-        30 => assert_round_trip(body, Report::decode, |report| report.encode()),
-        31 => erasure_body::<erasure::wire::Changes>(body),
+        AskErasure::KIND => {
+            erasure_body::<erasure::wire::Report>(body);
+            erasure_body::<erasure::wire::Changes>(body);
+        }
+        ReadBackup::KIND => backup::frame::fuzz(body),
+        Introduce::KIND => roster::fuzz_fingerprint(body),
         _ => {}
     }
 }
@@ -186,10 +115,39 @@ mod corpus;
 
 #[cfg(test)]
 mod tests {
+    use accord_consensus::LeaderPosition;
+    use accord_machine::Message;
+    use accord_machine::Response;
+    use accord_machine::Text;
     use accord_machine::channel;
     use accord_machine::directory;
+    use accord_storage::LogId;
+    use accord_storage::ReplicaPosition;
+    use accord_transport::URGENT;
 
     use super::*;
+    use crate::api::Consistency;
+    use crate::api::GroupStatus;
+    use crate::api::Messages;
+    use crate::api::Range;
+    use crate::api::ReadError;
+    use crate::controllers::erasure::wire::Question;
+    use crate::controllers::hibernation::wire::CaughtUp;
+    use crate::controllers::hibernation::wire::IdleGroup;
+    use crate::controllers::hibernation::wire::PollIdle;
+    use crate::rpc;
+    use crate::rpc::agenda::AgendaQuery;
+    use crate::rpc::agenda::AgendaRequest;
+    use crate::rpc::agenda::ReadAgenda;
+    use crate::rpc::feed::Feed;
+    use crate::rpc::feed::FeedRequest;
+    use crate::rpc::format::Format;
+    use crate::rpc::messages::ReadMessages;
+    use crate::rpc::messages::ReadRequest;
+    use crate::rpc::positions::PositionReport;
+    use crate::rpc::positions::Positions;
+    use crate::rpc::replica::Status;
+    use crate::rpc::replica::StatusResponse;
 
     #[test]
     fn the_corpus_passes() {
@@ -198,9 +156,18 @@ mod tests {
     }
 
     #[test]
+    fn requests_keep_their_bytes() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/peer_body");
+        for (label, bytes) in bodies() {
+            let stored = std::fs::read(format!("{folder}/{label}")).unwrap();
+            assert_eq!(bytes, stored, "{label}");
+        }
+    }
+
+    #[test]
     #[ignore = "writes fuzz/corpus: cargo test -p accord-raft write_seeds -- --ignored"]
     fn write_seeds() {
-        write_bodies();
+        corpus::keep("peer_body", &bodies());
         let post = |body, key| {
             channel::Command::Post(channel::Post {
                 id: [7; 16],
@@ -250,7 +217,7 @@ mod tests {
         );
     }
 
-    fn write_bodies() {
+    fn bodies() -> Vec<(&'static str, Vec<u8>)> {
         let group = 7;
         let message = Message {
             seq: 7,
@@ -270,70 +237,72 @@ mod tests {
         };
         let responses = [Ok(posted), Err(channel::PostRejection::KeyReused)]
             .map(|result| Response::of::<channel::Post<'_>>(&result));
-        let [idle, caught_up, groups, positions] = hibernation::fuzzing::seeds();
-        let bodies: [(u8, &str, Bytes); 12] = [
+        let id = LogId { term: 3, index: 9 };
+        let place = LeaderPosition {
+            term: 3,
+            leader: 2,
+            last: id,
+        };
+        let caught_up = CaughtUp {
+            has_caught_up: true,
+            unused_ms: 300,
+        };
+        let position = ReplicaPosition {
+            last: Some(id),
+            applied: None,
+        };
+        let reported = PositionReport {
+            position,
+            is_recovering: true,
+        };
+        let read = ReadRequest::messages(
+            group,
+            Range::After { seq: 9, limit: 50 },
+            Consistency::Stale,
+        );
+        let feed = FeedRequest {
+            group,
+            after: 300,
+            wait_ms: 1_000,
+        };
+        let status = StatusResponse::new(&GroupStatus::default(), 7, true);
+        let job = AgendaRequest::new(group, Consistency::Stale, AgendaQuery::Job { id: [7; 16] });
+        vec![
             (
-                9,
                 "submitted",
-                Submitted::Responses(responses.to_vec()).encode(),
+                response::<Submit>(Submitted::Responses(responses.to_vec()).encode()),
             ),
+            ("read", body::<ReadMessages>(read)),
+            ("feed", body::<Feed>(feed)),
             (
-                10,
-                "read",
-                ReadRequest::messages(
-                    group,
-                    Range::After { seq: 9, limit: 50 },
-                    Consistency::Stale,
-                )
-                .encode(),
-            ),
-            (
-                11,
-                "feed",
-                FeedRequest {
-                    group,
-                    after: 300,
-                    wait_ms: 1_000,
-                }
-                .encode(),
-            ),
-            (
-                12,
                 "messages",
-                encode_response(Ok(Messages::of_posts(vec![message], 7))),
+                response::<ReadMessages>(Ok(Messages::of_posts(vec![message], 7))),
             ),
+            ("status", response::<Status>(status)),
+            ("idle", body::<PollIdle>(vec![IdleGroup::new(7, place)])),
+            ("levels", response::<PollIdle>(vec![caught_up])),
+            ("groups", body::<Positions>(vec![7, 300])),
             (
-                13,
-                "status",
-                StatusResponse::new(&GroupStatus::default(), 7, true).encode(),
+                "positions",
+                response::<Positions>(vec![reported, PositionReport::default()]),
             ),
-            (18, "idle", idle),
-            (19, "levels", caught_up),
-            (20, "groups", groups),
-            (21, "positions", positions),
+            ("agenda", body::<ReadAgenda>(job)),
             (
-                22,
-                "agenda",
-                agenda::Request::new(
-                    group,
-                    Consistency::Stale,
-                    agenda::AgendaQuery::Job { id: [7; 16] },
-                )
-                .encode(),
-            ),
-            (
-                23,
                 "no_agenda",
-                agenda::encode_response(Err(ReadError::NoLeader)),
+                response::<ReadAgenda>(Err(ReadError::NoLeader)),
             ),
             (
-                28,
                 "erasure",
-                erasure::wire::encode(&erasure::wire::Request::Report(Default::default())).into(),
+                body::<AskErasure>(Question::Report(Default::default())),
             ),
-        ];
-        for (kind, label, body) in bodies {
-            corpus::keep("peer_body", &[(label, [&[kind][..], &body].concat())]);
-        }
+        ]
+    }
+
+    fn body<R: Request>(value: rpc::Body<R>) -> Vec<u8> {
+        [&[R::KIND & !URGENT], &R::Body::encode(&value)[..]].concat()
+    }
+
+    fn response<R: Request>(value: rpc::Response<R>) -> Vec<u8> {
+        [&[R::KIND & !URGENT], &R::Response::encode(&value)[..]].concat()
     }
 }

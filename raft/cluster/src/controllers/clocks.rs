@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::directory::RULES_LEVEL;
 use accord_runtime::clock;
 use accord_runtime::lock::lock;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
-use bytes::Bytes;
+use accord_transport::Rejection;
+use accord_transport::URGENT;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
@@ -24,13 +26,29 @@ use crate::health::clocks::seconds;
 use crate::health::clocks::survey::ClockRequest;
 use crate::health::clocks::survey::ClockResponse;
 use crate::health::clocks::survey::ClockSamples;
-use crate::rpc::kind;
+use crate::rpc::Request;
+use crate::rpc::format::Empty;
+use crate::rpc::format::Number;
 
 /// The interval between polls. It only bounds the time to detect a wrong peer clock: this node's clock is
 /// checked on every use.
 const POLL_INTERVAL: Duration = PING_EVERY.saturating_mul(15);
 /// The timeout for a clock request: twice the tolerated skew. A slower response is too imprecise to use.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Requests the receiver's wall-clock time in microseconds. Urgent, so that queueing does not make the response stale.
+pub(crate) struct ReadClock;
+
+impl Request for ReadClock {
+    const KIND: u8 = URGENT | 26;
+    const LEVEL: u32 = RULES_LEVEL;
+    type Body = Empty;
+    type Response = Number;
+}
+
+pub(crate) fn serve(_: &Arc<Context>, _: NodeId, (): ()) -> Result<u64, Rejection> {
+    Ok(clock::wall_us().cast_unsigned())
+}
 
 /// Runs until the node stops. Calls `yield_leadership` when this node should transfer its leadership to other nodes.
 pub(crate) async fn run(ctx: Arc<Context>, yield_leadership: impl FnMut() + Send) {
@@ -76,10 +94,9 @@ async fn read_peer_clock(ctx: &Context, request: ClockRequest) -> (ClockRequest,
         return (request, ClockResponse::Failed);
     };
     let (began, asked_us) = (Instant::now(), clock::monotonic_us());
-    let call = peer.call(kind::CLOCK, Bytes::new(), REQUEST_TIMEOUT);
-    let reply = call.await.ok();
+    let reply = ReadClock::call(&peer, &(), REQUEST_TIMEOUT).await.ok();
     let answered_us = clock::monotonic_us();
-    let answer = match reply.and_then(|reply| i64::try_from(kind::number(&reply)?).ok()) {
+    let answer = match reply.and_then(|shown_us| i64::try_from(shown_us).ok()) {
         Some(shown_us) => ClockResponse::Read(Reading::new(shown_us, asked_us, answered_us)),
         None if began.elapsed() >= REQUEST_TIMEOUT => ClockResponse::TimedOut,
         None => ClockResponse::Failed,

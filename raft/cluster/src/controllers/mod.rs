@@ -12,6 +12,7 @@ pub(crate) mod leadership;
 pub(crate) mod moves;
 pub(crate) mod one_way;
 pub(crate) mod recovery;
+pub(crate) mod repairs;
 pub(crate) mod retention;
 pub(crate) mod roster;
 pub(crate) mod vitals;

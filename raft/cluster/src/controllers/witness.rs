@@ -7,14 +7,13 @@ use std::time::Duration;
 use accord_machine::ToCommand;
 use accord_machine::directory;
 use accord_transport::PING_EVERY;
-use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::groups::Groups;
-use crate::rpc::kind;
+use crate::rpc::Request;
 use crate::witness::INTRODUCTION_TIMEOUT;
 use crate::witness::Witness;
-use crate::witness::wire;
+use crate::witness::wire::ReportDisks;
 
 /// The timeout for sending a report. The response is ignored.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
@@ -51,12 +50,12 @@ pub(crate) async fn run(witness: Arc<Witness>, groups: Arc<Groups>) {
 }
 
 fn report(witness: &Witness, records: u64) {
-    let seen = Bytes::from(wire::encode_seen(&witness.all_seen(records)));
+    let seen = witness.all_seen(records);
     for node in witness.ctx.roster.view().nodes.keys() {
         let peer = witness.ctx.peer(*node).filter(|peer| peer.is_up());
         if let Some(peer) = peer.filter(|_| witness.has_met(*node)) {
             // If a report is lost, the next synced record triggers another.
-            drop(peer.call(kind::DISKS_SEEN, seen.clone(), REPORT_DEADLINE));
+            drop(ReportDisks::call(&peer, &seen, REPORT_DEADLINE));
         }
     }
 }

@@ -9,15 +9,14 @@ use std::time::Duration;
 use accord_machine::DIRECTORY;
 use accord_machine::channel;
 use accord_machine::directory;
+use accord_machine::directory::MEMBERS_LEVEL;
 use accord_machine::directory::moves;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
-use accord_transport::codec;
-use accord_transport::codec::Malformed;
+use accord_transport::Rejection;
 use bincode::Decode;
 use bincode::Encode;
-use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream;
@@ -26,7 +25,8 @@ use crate::api::Channel;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
-use crate::rpc::kind;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
 
 /// The timeout for a peer. The other replicas' heads then stand in for its own.
 const DEADLINE: Duration = Duration::from_secs(1);
@@ -50,18 +50,20 @@ pub struct ChannelHead {
 pub type Heads = BTreeMap<u64, ChannelHead>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Request {
+pub(crate) enum Selection {
     Groups(Vec<u64>),
     /// The channels that are awake on the receiver, and of which the sender has no replica.
     Awake,
 }
 
-pub(crate) fn encode<T: Encode>(value: &T) -> Bytes {
-    codec::encode(value).into()
-}
+/// Requests the heads of several channels, without waking them.
+pub(crate) struct ReadHeads;
 
-pub(crate) fn decode<T: Decode<()>>(body: &[u8]) -> Result<T, Malformed> {
-    codec::decode::<_, BODY_BYTES_MAX>(body)
+impl Request for ReadHeads {
+    const KIND: u8 = 41;
+    const LEVEL: u32 = MEMBERS_LEVEL;
+    type Body = Bincode<Selection, BODY_BYTES_MAX>;
+    type Response = Bincode<Heads, BODY_BYTES_MAX>;
 }
 
 /// Returns the highest head among each channel's reachable replicas, because one that sleeps may lag. A channel
@@ -78,7 +80,7 @@ pub(crate) async fn of(groups: &Arc<Groups>, channels: &[&Channel]) -> Result<He
     let ask = |(node, ids)| async move {
         match node == ctx.node() {
             true => read_stored(groups, ids).await.unwrap_or_default(),
-            false => fetch(groups, node, &Request::Groups(ids)).await,
+            false => fetch(groups, node, &Selection::Groups(ids)).await,
         }
     };
     Ok(highest(join_all(asked.into_iter().map(ask)).await))
@@ -90,23 +92,23 @@ pub(crate) async fn of_awake(groups: &Arc<Groups>) -> Heads {
     let nodes = ctx.nodes();
     if ctx.replication() < nodes.len() {
         let others = nodes.iter().filter(|node| **node != ctx.node());
-        all = join_all(others.map(|node| fetch(groups, *node, &Request::Awake))).await;
+        all = join_all(others.map(|node| fetch(groups, *node, &Selection::Awake))).await;
     }
     all.push(read_awake(groups, None));
     highest(all)
 }
 
-pub(crate) async fn answer(
-    groups: &Arc<Groups>,
+pub(crate) async fn serve(
+    groups: Arc<Groups>,
     from: NodeId,
-    request: Request,
-) -> Result<Heads, ReadError> {
+    request: Selection,
+) -> Result<Heads, Rejection> {
     match request {
-        Request::Groups(mut ids) => {
+        Selection::Groups(mut ids) => {
             ids.truncate(HEADS_MAX);
-            read_stored(groups, ids).await
+            read_stored(&groups, ids).await.map_err(Rejection::of)
         }
-        Request::Awake => Ok(read_awake(groups, Some(from))),
+        Selection::Awake => Ok(read_awake(&groups, Some(from))),
     }
 }
 
@@ -209,12 +211,11 @@ fn read_awake(groups: &Groups, holder: Option<NodeId>) -> Heads {
 }
 
 /// Returns no heads if the peer is down or fails.
-async fn fetch(groups: &Groups, node: NodeId, request: &Request) -> Heads {
+async fn fetch(groups: &Groups, node: NodeId, request: &Selection) -> Heads {
     let Some(peer) = groups.ctx.peer(node).filter(|peer| peer.is_up()) else {
         return Heads::new();
     };
-    let response = peer.call(kind::HEADS, encode(request), DEADLINE).await;
-    let heads = response.ok().and_then(|body| decode(&body).ok());
+    let heads = ReadHeads::call(&peer, request, DEADLINE).await;
     heads.unwrap_or_default()
 }
 

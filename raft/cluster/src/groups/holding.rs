@@ -1,5 +1,6 @@
 //! The start and the end of a replica on this node: its admission index, and its release.
 
+use crate::context::stored_number;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,6 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
-use crate::rpc::kind;
 
 /// The delay before another attempt to release a replica that a request still holds.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -35,9 +35,7 @@ pub(crate) fn set_admission_index(store: &Store, id: GroupId, index: u64) {
 
 /// Returns the index from the replica's last admission, or `None` if it was never admitted.
 pub(super) fn admission_index(store: &Store, id: GroupId) -> Result<Option<u64>, storage::Error> {
-    Ok(store
-        .fact(&admission_fact(id))?
-        .and_then(|fact| kind::number(&fact)))
+    stored_number(store, &admission_fact(id))
 }
 
 /// Enables the election timer of a newly opened replica once it has reached its admission index.

@@ -16,6 +16,7 @@ pub(crate) mod positions;
 pub(crate) mod readmission;
 pub(crate) mod recovery;
 pub(crate) mod registry;
+pub(crate) mod serve;
 pub(crate) mod timers;
 pub(crate) mod unopened_head;
 
@@ -75,7 +76,7 @@ pub(crate) struct Groups {
     lane_resources: LaneResources,
     openings: OpeningQueue,
     recovery: Arc<Recovery>,
-    witness: Arc<Witness>,
+    pub(crate) witness: Arc<Witness>,
     consensus: ConsensusOptions,
     /// Groups with a lower id may have been bootstrapped before this process started. `u64::MAX` until the
     /// directory has been read once.

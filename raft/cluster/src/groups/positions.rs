@@ -8,16 +8,15 @@ use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_transport::NodeId;
-use accord_transport::Peer;
-use bytes::Bytes;
+use accord_transport::Rejection;
 
+use super::Groups;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
 use crate::health::recovery::Recovery;
-use crate::rpc::hibernation;
-use crate::rpc::hibernation::PositionReport;
-use crate::rpc::kind;
+use crate::rpc::positions::PositionReport;
+use crate::rpc::positions::fetch;
 
 /// The timeout for a peer to report the position of one group.
 const END_DEADLINE: Duration = Duration::from_secs(2);
@@ -55,37 +54,18 @@ pub(crate) async fn own(
     result.unwrap_or(Err(ReadError::Stopping))
 }
 
-/// Requests a peer's log positions, and returns them in the order of `groups`.
-///
-/// # Errors
-/// `NoLeader` if the request fails or times out, `Storage` if the response is malformed.
-pub(crate) async fn fetch(
-    peer: &Peer,
-    groups: &[GroupId],
-    deadline: Duration,
-) -> Result<Vec<PositionReport>, ReadError> {
-    let question = hibernation::encode_groups(groups.iter().copied());
-    let answer = peer.call(kind::POSITIONS, question, deadline).await;
-    let answer = answer.map_err(|_| ReadError::NoLeader)?;
-    hibernation::decode_positions(&answer).map_err(storage_error)
-}
-
 /// Returns the id of a peer's last log entry in a group, or `None` if the log is empty or the request fails.
 pub(crate) async fn end_of_log(ctx: &Context, node: NodeId, group: GroupId) -> Option<LogId> {
     let reported = fetch(&ctx.peer(node)?, &[group], END_DEADLINE).await;
     reported.ok()?.first()?.position.last
 }
 
-/// Handles a peer's `POSITIONS` request.
-///
-/// # Errors
-/// If the request is malformed, or the groups cannot be read.
-pub(crate) async fn answer(
-    ctx: &Arc<Context>,
-    recovery: &Arc<Recovery>,
-    body: &[u8],
-) -> Result<Bytes, ReadError> {
-    let groups = hibernation::decode_groups(body).map_err(storage_error)?;
-    let (_, positions) = own(ctx, recovery, groups).await?;
-    Ok(hibernation::encode_positions(&positions))
+pub(crate) async fn serve(
+    groups: Arc<Groups>,
+    _: NodeId,
+    ids: Vec<u64>,
+) -> Result<Vec<PositionReport>, Rejection> {
+    let ids = ids.into_iter().map(GroupId).collect();
+    let found = own(&groups.ctx, &groups.recovery, ids).await;
+    Ok(found.map_err(Rejection::of)?.1)
 }

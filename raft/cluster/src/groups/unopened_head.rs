@@ -17,9 +17,9 @@ use accord_storage::ReplicaPosition;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::positions;
 use crate::groups::group::Group;
-use crate::rpc::hibernation::PositionReport;
+use crate::rpc;
+use crate::rpc::positions::PositionReport;
 
 /// The timeout for the peers' responses, close to the failure detection timeout. On failure, the caller wakes
 /// the channel.
@@ -58,7 +58,7 @@ async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
     let asked = [group.id];
     let calls = peers
         .iter()
-        .map(|peer| positions::fetch(peer, &asked, DEADLINE));
+        .map(|peer| rpc::positions::fetch(peer, &asked, DEADLINE));
     let mut answers: FuturesUnordered<_> = calls.collect();
     let mut missing = accord_consensus::quorum(voters.len()) - 1;
     while missing > 0 {

@@ -27,7 +27,6 @@ use accord_machine::channel::Reply;
 use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
 use accord_machine::channel::ScheduleRejection;
-use accord_machine::channel::{ReplyWithState, StateRejection, Transaction};
 use accord_machine::directory::CHANGES_LEVEL;
 use accord_machine::names::AgentName;
 use accord_runtime::pause;
@@ -62,11 +61,14 @@ use crate::controllers::agenda::process;
 use crate::groups::agenda::find;
 use crate::groups::group::Group;
 use crate::groups::group::GroupHandle;
-use crate::rpc::agenda as wire;
+use crate::rpc::CLIENT_DEADLINE;
+use crate::rpc::Request;
 use crate::rpc::agenda::AgendaQuery;
+use crate::rpc::agenda::AgendaRequest;
 use crate::rpc::agenda::QueryResult;
-use crate::rpc::agenda::Request;
-use crate::rpc::kind;
+use crate::rpc::agenda::ReadAgenda;
+
+use accord_machine::channel::{ReplyWithState, StateRejection, Transaction};
 
 /// A claim or settlement treats a lost result like this rejection: in both cases the job's state decides.
 const SUPERSEDED: JobError = ExecuteError::Rejected(JobRejection::Superseded);
@@ -571,7 +573,7 @@ impl Node {
         if let Some(replica) = group.caught_up_locally(consistency).await? {
             return find(&replica, &what);
         }
-        let request = Request::new(channel.group, consistency, what);
+        let request = AgendaRequest::new(channel.group, consistency, what);
         let deadline = self.deadline();
         let mut turn = 0;
         loop {
@@ -594,12 +596,14 @@ impl Node {
         &self,
         id: GroupId,
         group: &Group,
-        request: &Request,
+        request: &AgendaRequest,
         turn: usize,
     ) -> Option<Result<QueryResult, ReadError>> {
         let peer = self.ctx().peer(group.up(turn)?)?;
-        let call = peer.call(kind::AGENDA, request.encode(), kind::CLIENT_DEADLINE);
-        match wire::decode_response(&call.await.ok()?) {
+        match ReadAgenda::call(&peer, request, CLIENT_DEADLINE)
+            .await
+            .ok()?
+        {
             Ok(found) => Some(Ok(found)),
             Err(ReadError::NotFound) => Some(Err(ReadError::NotFound)),
             Err(error) => {

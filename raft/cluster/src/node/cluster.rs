@@ -1,7 +1,6 @@
 //! Changes the cluster's nodes and its replication factor, and reports the moves that follow.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use accord_consensus::quorum;
 use accord_machine::directory::Cluster;
@@ -9,8 +8,6 @@ use accord_machine::directory::MEMBERSHIP_LEVEL;
 use accord_machine::directory::roster;
 use accord_machine::names::IdempotencyKey;
 use accord_runtime::pause;
-use bytes::Bytes;
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -30,10 +27,6 @@ use crate::api::storage_error;
 use crate::controllers;
 use crate::controllers::moves::status;
 use crate::groups::group::Replica;
-use crate::rpc::kind;
-
-/// The time that a change waits for each peer to apply it.
-const SPREAD_DEADLINE: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Returns the cluster's nodes, and is notified when they change. Before the feature level of membership
@@ -99,11 +92,8 @@ impl Node {
             Err(ExecuteError::Rejected(rejection)) => return Err(rejection.into()),
             Err(ExecuteError::Write(error)) => return Err(error.into()),
         };
-        // This request makes a peer catch up with the directory. The change is committed even if some fail.
-        let peers = self.ctx().peers().into_iter();
-        let calls =
-            peers.map(|peer| peer.call(kind::CONFIRM_DELETIONS, Bytes::new(), SPREAD_DEADLINE));
-        let _ = tokio::join!(group.is_caught_up(), join_all(calls));
+        // The change is committed even if some peers do not catch up.
+        let _ = tokio::join!(self.spread_directory(), group.is_caught_up());
         self.ctx().roster.refresh();
         let applied = Some(group.status().applied);
         Ok(ClusterChanged {

@@ -5,12 +5,14 @@ mod backup;
 pub(crate) mod change;
 mod cluster;
 mod create;
+mod ephemeral;
 mod execute;
 mod health;
+mod links;
 mod members;
 mod metrics;
 mod objects;
-pub(crate) mod peer;
+pub(crate) mod peers;
 pub(crate) mod pending;
 mod reads;
 mod ready;
@@ -34,8 +36,6 @@ use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
-use accord_transport::Traffic;
-use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -52,7 +52,6 @@ use crate::groups::Groups;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::outbox::CommandOutcome;
 use crate::node::services::Services;
-use crate::rpc::kind;
 use crate::witness;
 use crate::witness::ChannelEra;
 use pending::Pending;
@@ -173,35 +172,6 @@ impl Node {
         }
         group.wake();
         group.lane().post(command).ok_or(WriteError::Busy)
-    }
-
-    /// Calls [`Delivery::ephemeral`](crate::Delivery::ephemeral) on every node, including this one. Best
-    /// effort.
-    pub fn broadcast(&self, channel: &Arc<Channel>, event: Bytes) {
-        let (ctx, channel) = (self.ctx(), GroupId(channel.group));
-        ctx.delivery.ephemeral(channel, &event);
-        let body = [Bytes::copy_from_slice(&channel.0.to_le_bytes()), event];
-        for peer in ctx.peers().iter().filter(|peer| !peer.is_congested()) {
-            // The response is ignored.
-            drop(peer.call_then(
-                Traffic::Ephemeral,
-                kind::EPHEMERAL,
-                &body,
-                kind::CLIENT_DEADLINE,
-                drop,
-            ));
-        }
-    }
-
-    /// Sends an update to another node's [`Delivery::presence`](crate::Delivery::presence). Returns false if
-    /// that node is down, rejects the update, or does not support presence.
-    pub async fn send_presence(&self, to: NodeId, update: Bytes) -> bool {
-        let Some(peer) = self.ctx().peer(to).filter(|peer| peer.is_up()) else {
-            return false;
-        };
-        // The deadline is long, because a timeout makes the sender resend all its users.
-        let call = peer.call(kind::PRESENCE, update, kind::REPLICATION_DEADLINE);
-        call.await.is_ok()
     }
 
     /// Returns a beat about a second from now. Periodic work shares beats, so that an idle node wakes up

@@ -12,8 +12,8 @@ use crate::api::format;
 use crate::api::storage_error;
 use crate::controllers::recovery::plan;
 use crate::controllers::recovery::plan::LostChannel;
-use crate::rpc::kind;
-use crate::rpc::status::StatusResponse;
+use crate::rpc::CLIENT_DEADLINE;
+use crate::rpc::replica::Status;
 
 /// The reason why channels cannot be repaired now. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,8 +70,8 @@ impl Node {
     /// Returns how many messages the source of a lost channel has applied. Its log may hold more.
     pub async fn messages_kept(&self, lost: &LostChannel) -> Option<u64> {
         let group = self.groups().get(GroupId(lost.channel.group));
-        match group.ask(lost.source, kind::STATUS, kind::CLIENT_DEADLINE) {
-            Some(call) => Some(StatusResponse::decode(&call.await.ok()?).ok()?.head),
+        match group.ask::<Status>(lost.source, CLIENT_DEADLINE) {
+            Some(call) => Some(call.await.ok()?.head),
             None => Some(group.replica().await.ok()?.tap.head()),
         }
     }

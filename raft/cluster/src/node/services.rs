@@ -1,6 +1,6 @@
 //! The components of a node.
 //!
-//! Only `node` and `peer`, which route requests to the components, use this type. Each component receives
+//! Only `node`, which routes requests to the components, uses this type. Each component receives
 //! only its own dependencies, so its signature lists them.
 
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use crate::groups::recovery::survivors::choice::Choices;
 use crate::groups::recovery::survivors::old_stores::OldStores;
 use crate::groups::timers::Timers;
 use crate::health::recovery::Recovery;
+use crate::rpc::handlers::Provides;
 use crate::witness::Witness;
 
 pub(crate) struct Services {
@@ -28,7 +29,7 @@ pub(crate) struct Services {
     pub(crate) erasure: Arc<Erasure>,
     pub(crate) moves: Arc<Moves>,
     pub(crate) backup: Arc<Holder>,
-    pub(crate) choices: Choices,
+    pub(crate) choices: Arc<Choices>,
     pub(crate) old_stores: Arc<OldStores>,
 }
 
@@ -47,12 +48,32 @@ impl Services {
             erasure: Erasure::new(&groups, &recovery, &witness),
             moves: Moves::new(&groups),
             backup: Holder::new(&groups, &recovery),
-            choices: Choices::new(&witness),
-            old_stores: OldStores::new(&witness),
+            choices: Arc::new(Choices::new(&witness)),
+            old_stores: OldStores::new(&witness, &recovery),
             ctx,
             recovery,
             witness,
             groups,
         })
+    }
+}
+
+/// Lets the handlers of peer requests receive these fields.
+macro_rules! provide {
+    ($($field:ident: $component:ty),*) => {$(
+        impl Provides<$component> for Services {
+            fn component(self: &Arc<Self>) -> &Arc<$component> {
+                &self.$field
+            }
+        }
+    )*};
+}
+
+provide!(ctx: Context, witness: Witness, groups: Groups, hibernation: Hibernation, erasure: Erasure);
+provide!(moves: Moves, backup: Holder, choices: Choices, old_stores: OldStores);
+
+impl Provides<Services> for Services {
+    fn component(self: &Arc<Self>) -> &Arc<Services> {
+        self
     }
 }

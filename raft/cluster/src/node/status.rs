@@ -25,8 +25,8 @@ use crate::api::Status;
 use crate::api::WriteError;
 use crate::controllers::erasure::ErasureStatus;
 use crate::controllers::moves;
-use crate::rpc::kind;
-use crate::rpc::status::StatusResponse;
+use crate::rpc;
+use crate::rpc::CLIENT_DEADLINE;
 
 impl Node {
     pub fn status(&self) -> Status {
@@ -101,10 +101,9 @@ impl Node {
             .iter()
             .find(|node| **node != self.id() && self.ctx().takes_part(group.id, **node));
         let call = up
-            .and_then(|node| group.ask(*node, kind::STATUS, kind::CLIENT_DEADLINE))
+            .and_then(|node| group.ask::<rpc::replica::Status>(*node, CLIENT_DEADLINE))
             .ok_or(ReadError::NoLeader)?;
         let answer = call.await.map_err(|_| ReadError::NoLeader)?;
-        let answer = StatusResponse::decode(&answer).map_err(|_| ReadError::NoLeader)?;
         // The status has only a `seq`.
         let extent = self.extent(channel, Consistency::Stale).await;
         let head = extent

@@ -3,15 +3,19 @@
 use accord_machine::Response;
 use accord_machine::channel::KeyedRequest;
 use accord_machine::decode_responses;
+use accord_machine::directory::FIRST_LEVEL;
 use accord_machine::encode_responses;
 use accord_machine::names::AgentName;
+use accord_transport::Rejection;
 use accord_transport::codec;
-use accord_transport::codec::Malformed;
 use bincode::Decode;
 use bincode::Encode;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use super::Request;
+use super::format::Bincode;
+use super::format::Format;
 use crate::api::Consistency;
 use crate::api::Job;
 use crate::api::JobKind;
@@ -26,9 +30,32 @@ use crate::rpc::messages::WireError;
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 
-/// A request to read a channel's agenda.
+/// Reads a channel's jobs or scheduled messages.
+pub(crate) struct ReadAgenda;
+
+impl Request for ReadAgenda {
+    const KIND: u8 = 22;
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Bincode<AgendaRequest, REQUEST_BYTES_MAX>;
+    type Response = AgendaResult;
+}
+
+pub(crate) struct AgendaResult;
+
+impl Format for AgendaResult {
+    type Value = Result<QueryResult, ReadError>;
+
+    fn encode(result: &Self::Value) -> Bytes {
+        encode_response(result.clone())
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self::Value, Rejection> {
+        Ok(decode_response(&bytes))
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Request {
+pub(crate) struct AgendaRequest {
     pub(crate) group: u64,
     linearizable: bool,
     pub(crate) what: AgendaQuery,
@@ -133,9 +160,9 @@ struct WireScheduled {
     reply_to: Option<[u8; 16]>,
 }
 
-impl Request {
+impl AgendaRequest {
     pub(crate) fn new(group: u64, consistency: Consistency, what: AgendaQuery) -> Self {
-        Request {
+        AgendaRequest {
             group,
             linearizable: consistency == Consistency::Linearizable,
             what,
@@ -148,17 +175,9 @@ impl Request {
             false => Consistency::Stale,
         }
     }
-
-    pub(crate) fn encode(&self) -> Bytes {
-        codec::encode(self).into()
-    }
-
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
-        codec::decode::<_, REQUEST_BYTES_MAX>(body)
-    }
 }
 
-pub(crate) fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
+fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
     let answer = match result {
         Ok(QueryResult::Jobs(page)) => AgendaResponse::Jobs {
             jobs: page.items.into_iter().map(wire_job).collect(),
@@ -175,7 +194,7 @@ pub(crate) fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
 
 /// # Errors
 /// The error that the peer returned, or `NoLeader` if the response is malformed.
-pub(crate) fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
+fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
     let answer = codec::decode::<AgendaResponse, RESPONSE_BYTES_MAX>(body);
     match answer.map_err(|_| ReadError::NoLeader)? {
         AgendaResponse::Jobs { jobs, next } => {
@@ -323,8 +342,9 @@ mod tests {
             after: Some(7),
             limit: 5,
         };
-        let request = Request::new(9, Consistency::Linearizable, what);
-        assert_eq!(Request::decode(&request.encode()).unwrap(), request);
+        let request = AgendaRequest::new(9, Consistency::Linearizable, what);
+        type Body = <ReadAgenda as Request>::Body;
+        assert_eq!(Body::decode(Body::encode(&request)), Ok(request));
         let states = [
             JobState::Pending,
             JobState::Running { term: 1, node: 2 },
@@ -391,7 +411,6 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = Request::decode(&bytes);
             let _ = decode_response(&bytes);
         }
     }

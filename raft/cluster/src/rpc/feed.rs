@@ -4,15 +4,39 @@ use std::time::Duration;
 
 use accord_machine::Committed;
 use accord_machine::Pos;
-use accord_transport::codec;
-use accord_transport::codec::Malformed;
+use accord_machine::directory::CHANGES_LEVEL;
+use accord_machine::directory::FIRST_LEVEL;
 use bincode::Decode;
 use bincode::Encode;
-use bytes::Bytes;
+
+use super::Request;
+use super::format::Bincode;
+use super::messages::PlainMessages;
+use super::query::ReadResult;
 
 const REQUEST_BYTES_MAX: usize = 1_024;
 /// The maximum duration of a long poll, after which the response is empty.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Long-polls a channel's committed messages and changes, for a node without a replica.
+pub(crate) struct Follow;
+
+impl Request for Follow {
+    const KIND: u8 = 33;
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Body = Bincode<FollowRequest, REQUEST_BYTES_MAX>;
+    type Response = ReadResult<Update>;
+}
+
+/// The predecessor of [`Follow`], without positions and changes.
+pub(crate) struct Feed;
+
+impl Request for Feed {
+    const KIND: u8 = 11;
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Bincode<FeedRequest, REQUEST_BYTES_MAX>;
+    type Response = PlainMessages;
+}
 
 /// A long poll for the events after `after`. The peer responds with an [`Update`] as soon as it has any, or with an
 /// empty one after `wait_ms`.
@@ -30,30 +54,9 @@ pub(crate) enum Update {
     Skipped(Pos),
 }
 
-impl FollowRequest {
-    pub(crate) fn encode(&self) -> Bytes {
-        codec::encode(self).into()
-    }
-
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
-        codec::decode::<_, REQUEST_BYTES_MAX>(body)
-    }
-}
-
-/// The [`FollowRequest`] of versions without positions. Its response is that of a read ([`crate::rpc::messages`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct FeedRequest {
     pub(crate) group: u64,
     pub(crate) after: u64,
     pub(crate) wait_ms: u32,
-}
-
-impl FeedRequest {
-    pub(crate) fn encode(&self) -> Bytes {
-        codec::encode(self).into()
-    }
-
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
-        codec::decode::<_, REQUEST_BYTES_MAX>(body)
-    }
 }

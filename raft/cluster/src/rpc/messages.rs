@@ -2,12 +2,16 @@
 
 use accord_machine::Message;
 use accord_machine::Text;
+use accord_machine::directory::FIRST_LEVEL;
+use accord_transport::Rejection;
 use accord_transport::codec;
-use accord_transport::codec::Malformed;
 use bincode::Decode;
 use bincode::Encode;
 use bytes::Bytes;
 
+use super::Request;
+use super::format::Bincode;
+use super::format::Format;
 use crate::api::Consistency;
 use crate::api::Messages;
 use crate::api::Range;
@@ -17,7 +21,45 @@ use crate::api::ReadError;
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUEST_BYTES_MAX: usize = 1_024;
 
-/// A request to read messages. The response is a [`ReadResponse`].
+/// The predecessor of [`QueryMessages`](super::query::QueryMessages).
+pub(crate) struct ReadMessages;
+
+impl Request for ReadMessages {
+    const KIND: u8 = 10;
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Bincode<ReadRequest, REQUEST_BYTES_MAX>;
+    type Response = PlainMessages;
+}
+
+/// Messages without their changes.
+pub(crate) struct PlainMessages;
+
+impl Format for PlainMessages {
+    type Value = Result<Messages, ReadError>;
+
+    fn encode(result: &Self::Value) -> Bytes {
+        let response = match result {
+            Ok(found) => ReadResponse::Messages {
+                head: found.head,
+                messages: found.messages.iter().map(wire_message).collect(),
+            },
+            Err(error) => ReadResponse::Error(error.clone().into()),
+        };
+        codec::encode(&response).into()
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self::Value, Rejection> {
+        let response = Bincode::<ReadResponse, RESPONSE_BYTES_MAX>::decode(bytes)?;
+        Ok(match response {
+            ReadResponse::Messages { head, messages } => Ok(Messages::of_posts(
+                messages.into_iter().map(message).collect(),
+                head,
+            )),
+            ReadResponse::Error(error) => Err(error.into()),
+        })
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ReadRequest {
     pub(crate) group: u64,
@@ -86,14 +128,6 @@ impl ReadRequest {
             RangeKind::Head => None,
         }
     }
-
-    pub(crate) fn encode(&self) -> Bytes {
-        codec::encode(self).into()
-    }
-
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
-        codec::decode::<_, REQUEST_BYTES_MAX>(body)
-    }
 }
 
 #[derive(Encode, Decode)]
@@ -155,30 +189,6 @@ impl From<WireError> for ReadError {
     }
 }
 
-pub(crate) fn encode_response(result: Result<Messages, ReadError>) -> Bytes {
-    let answer = match result {
-        Ok(found) => ReadResponse::Messages {
-            head: found.head,
-            messages: found.messages.iter().map(wire_message).collect(),
-        },
-        Err(error) => ReadResponse::Error(error.into()),
-    };
-    codec::encode(&answer).into()
-}
-
-/// # Errors
-/// The error that the peer returned, or `NoLeader` if the response is malformed.
-pub(crate) fn decode_response(body: &[u8]) -> Result<Messages, ReadError> {
-    match codec::decode::<ReadResponse, RESPONSE_BYTES_MAX>(body) {
-        Ok(ReadResponse::Messages { head, messages }) => Ok(Messages::of_posts(
-            messages.into_iter().map(message).collect(),
-            head,
-        )),
-        Ok(ReadResponse::Error(error)) => Err(error.into()),
-        Err(Malformed { .. }) => Err(ReadError::NoLeader),
-    }
-}
-
 fn wire_message(message: &Message) -> WireMessage {
     WireMessage {
         seq: message.seq,
@@ -210,15 +220,17 @@ fn message(wire: WireMessage) -> Message {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
     fn requests_and_answers_survive_the_wire() {
         let request =
             ReadRequest::messages(7, Range::Before { seq: 9, limit: 50 }, Consistency::Stale);
-        assert_eq!(ReadRequest::decode(&request.encode()).unwrap(), request);
+        type Body = <ReadMessages as Request>::Body;
+        assert_eq!(Body::decode(Body::encode(&request)), Ok(request));
+        let round_trip = |result| {
+            <PlainMessages as Format>::decode(<PlainMessages as Format>::encode(&result)).unwrap()
+        };
         assert_eq!(request.range(), Some(Range::Before { seq: 9, limit: 50 }));
         let found = Messages::of_posts(
             vec![message(WireMessage {
@@ -232,19 +244,11 @@ mod tests {
             })],
             3,
         );
-        let back = decode_response(&encode_response(Ok(found.clone()))).unwrap();
+        let back = round_trip(Ok(found.clone())).unwrap();
         assert_eq!((back.head, back.messages), (found.head, found.messages));
         assert_eq!(
-            decode_response(&encode_response(Err(ReadError::Busy))).unwrap_err(),
+            round_trip(Err(ReadError::Busy)).unwrap_err(),
             ReadError::Busy
         );
-    }
-
-    proptest! {
-        #[test]
-        fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = ReadRequest::decode(&bytes);
-            let _ = decode_response(&bytes);
-        }
     }
 }

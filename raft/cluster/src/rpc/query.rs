@@ -1,30 +1,64 @@
 //! Sends a [`Query`] to a peer that has a replica. A peer of an earlier version rejects the request, and then
 //! gets the equivalent one of [`crate::rpc::messages`]. While such a peer runs, no channel has changes.
 
+use std::marker::PhantomData;
+
 use accord_machine::Committed;
-use accord_transport::CallError;
+use accord_machine::directory::CHANGES_LEVEL;
 use accord_transport::Peer;
+use accord_transport::Rejection;
 use accord_transport::codec;
-use accord_transport::codec::Malformed;
 use bincode::Decode;
 use bincode::Encode;
 use bytes::Bytes;
 
+use super::CLIENT_DEADLINE;
+use super::Request;
+use super::format::Bincode;
+use super::format::Format;
+use super::messages::ReadMessages;
 use crate::api::Consistency;
 use crate::api::Messages;
 use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
-use crate::rpc::kind;
-use crate::rpc::messages;
+use crate::rpc;
 use crate::rpc::messages::ReadRequest;
 use crate::rpc::messages::WireError;
-use crate::witness::NO_SUCH_REQUEST;
 
 /// The decoding limit for a request: the words of a search, and a name.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 /// The decoding limit for a response: one page, plus the memory of its messages.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// Reads a channel's messages or state, for a node without a replica.
+pub(crate) struct QueryMessages;
+
+impl Request for QueryMessages {
+    const KIND: u8 = 32;
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Body = Bincode<QueryRequest, REQUEST_BYTES_MAX>;
+    type Response = ReadResult<Messages>;
+}
+
+/// The result of a read, with at most one page of messages.
+pub(crate) struct ReadResult<T>(PhantomData<T>);
+
+impl<T: Encode + Decode<()> + Send + 'static> Format for ReadResult<T> {
+    type Value = Result<T, ReadError>;
+
+    fn encode(result: &Self::Value) -> Bytes {
+        let result = result
+            .as_ref()
+            .map_err(|error| WireError::from(error.clone()));
+        codec::encode(&result).into()
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self::Value, Rejection> {
+        let result = Bincode::<Result<T, WireError>, RESPONSE_BYTES_MAX>::decode(bytes)?;
+        Ok(result.map_err(ReadError::from))
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct QueryRequest {
@@ -43,23 +77,12 @@ impl QueryRequest {
         }
     }
 
-    pub(crate) fn encode(&self) -> Bytes {
-        codec::encode(self).into()
-    }
-
-    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
-        codec::decode::<_, REQUEST_BYTES_MAX>(body)
-    }
-
     /// # Errors
     /// The peer's error, or `NoLeader` if the call fails.
     pub(crate) async fn send(&self, peer: &Peer) -> Result<Messages, ReadError> {
-        match peer
-            .call(kind::QUERY, self.encode(), kind::CLIENT_DEADLINE)
-            .await
-        {
-            Ok(response) => decode_response(&response),
-            Err(error) if is_unknown_request(&error) => self.send_to_earlier_version(peer).await,
+        match QueryMessages::call(peer, self, CLIENT_DEADLINE).await {
+            Ok(result) => result,
+            Err(rpc::Error::Unsupported(_)) => self.send_to_earlier_version(peer).await,
             Err(error) => Err(call_failed(peer, &error)),
         }
     }
@@ -78,11 +101,8 @@ impl QueryRequest {
             | Query::State { .. }
             | Query::ReplayAfterSnapshot { .. } => return Err(ReadError::NoLeader),
         };
-        let response = peer
-            .call(kind::READ, request.encode(), kind::CLIENT_DEADLINE)
-            .await;
-        let mut found =
-            messages::decode_response(&response.map_err(|error| call_failed(peer, &error))?)?;
+        let response = ReadMessages::call(peer, &request, CLIENT_DEADLINE).await;
+        let mut found = response.map_err(|error| call_failed(peer, &error))??;
         if let Query::Replay(replay) = self.query {
             let mut bytes = 0;
             let fitting = found.messages.into_iter().take_while(|message| {
@@ -97,22 +117,7 @@ impl QueryRequest {
     }
 }
 
-pub(crate) fn is_unknown_request(error: &CallError) -> bool {
-    matches!(error, CallError::Refused(why) if why == NO_SUCH_REQUEST)
-}
-
-fn call_failed(peer: &Peer, error: &CallError) -> ReadError {
+fn call_failed(peer: &Peer, error: &rpc::Error) -> ReadError {
     tracing::debug!(node = peer.node(), %error, "a read did not reach another node");
     ReadError::NoLeader
-}
-
-pub(crate) fn encode_response<T: Encode>(result: Result<T, ReadError>) -> Bytes {
-    codec::encode(&result.map_err(WireError::from)).into()
-}
-
-/// # Errors
-/// The error that the peer returned, or `NoLeader` if the response is malformed.
-pub(crate) fn decode_response<T: Decode<()>>(body: &[u8]) -> Result<T, ReadError> {
-    let result = codec::decode::<Result<T, WireError>, RESPONSE_BYTES_MAX>(body);
-    Ok(result.map_err(|_| ReadError::NoLeader)??)
 }

@@ -11,14 +11,13 @@ use std::time::Duration;
 use accord_consensus::UnopenedRows;
 use accord_machine::DIRECTORY;
 use accord_machine::directory;
+use accord_machine::directory::RULES_LEVEL;
 use accord_machine::directory::moves;
 use accord_runtime::pause;
-use accord_storage as storage;
 use accord_storage::GroupId;
-use accord_storage::Store;
 use accord_transport::NodeId;
+use accord_transport::Rejection;
 use accord_transport::codec;
-use accord_transport::codec::Malformed;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -28,8 +27,10 @@ use super::Refusal;
 use super::Witness;
 use super::stamp::Stamp;
 use crate::context::Context;
-use crate::groups::positions;
-use crate::rpc::kind;
+use crate::rpc;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
+use crate::rpc::format::Raw;
 
 /// The maximum number of channels per request. Their stamps take at most 192 KiB.
 const PAGE_CHANNELS: usize = 4_096;
@@ -45,6 +46,16 @@ const LISTED_MAX: usize = 50;
 
 /// A position in a group's log: group id, term and index.
 type Position = (u64, u64, u64);
+
+/// Checks whether the receiver has other entries at these positions. [`serve`] describes the response.
+pub(crate) struct CompareLogs;
+
+impl Request for CompareLogs {
+    const KIND: u8 = 27;
+    const LEVEL: u32 = RULES_LEVEL;
+    type Body = Bincode<Vec<Position>, BYTES_MAX>;
+    type Response = Raw;
+}
 
 /// Compares this node's applied entries with those of its peers, and stops this node if any differ. A node that has
 /// just started opens no replica until it has tried each peer once. The peers that it missed are compared later.
@@ -183,7 +194,7 @@ fn read_channel_page(
 /// Logs that diverge never match again, so comparing the last index that both have applied is enough.
 async fn differing(ctx: &Context, node: NodeId, groups: &[GroupId]) -> Option<Vec<GroupId>> {
     let peer = ctx.peer(node)?;
-    let reported = positions::fetch(&peer, groups, DEADLINE).await.ok()?;
+    let reported = rpc::positions::fetch(&peer, groups, DEADLINE).await.ok()?;
     let common = groups.iter().zip(reported).filter_map(|(group, theirs)| {
         let ours = ctx.store.position(*group).ok()?.applied?;
         let index = ours.index.min(theirs.position.applied?.index);
@@ -194,8 +205,7 @@ async fn differing(ctx: &Context, node: NodeId, groups: &[GroupId]) -> Option<Ve
         Some(((group.0, term, index), stamp))
     });
     let (positions, ours): (Vec<Position>, Vec<_>) = common.unzip();
-    let question = Bytes::from(codec::encode(&positions));
-    let answer = peer.call(kind::DIFFERS, question, DEADLINE).await.ok()?;
+    let answer = CompareLogs::call(&peer, &positions, DEADLINE).await.ok()?;
     let (terms_differ, stamps) = answer.split_at_checked(positions.len())?;
     // Older versions send no stamps.
     let theirs = codec::decode::<Vec<Option<Stamp>>, BYTES_MAX>(stamps).unwrap_or_default();
@@ -211,28 +221,22 @@ async fn differing(ctx: &Context, node: NodeId, groups: &[GroupId]) -> Option<Ve
     )
 }
 
-/// Handles a `DIFFERS` request. Returns one byte per position, which is 1 if the local log has an entry of another
+/// Returns one byte per position, which is 1 if the local log has an entry of another
 /// term there, and then the stamps of those entries.
 ///
 /// # Errors
-/// If the request is malformed, or an entry cannot be read.
-pub(crate) fn answer(store: &Store, body: &[u8]) -> Result<Bytes, DifferencesError> {
-    let positions: Vec<Position> = codec::decode::<_, BYTES_MAX>(body)?;
+/// If an entry cannot be read.
+pub(crate) fn serve(
+    ctx: &Arc<Context>,
+    _: NodeId,
+    positions: Vec<Position>,
+) -> Result<Bytes, Rejection> {
     let (mut answer, mut stamps) = (Vec::new(), Vec::new());
     for (group, term, index) in positions {
-        let stamp = Stamp::read(store, GroupId(group), index)?;
+        let stamp = Stamp::read(&ctx.store, GroupId(group), index).map_err(Rejection::of)?;
         answer.push(u8::from(stamp.is_some_and(|it| it.term != term)));
         stamps.push(stamp);
     }
     answer.extend(codec::encode(&stamps));
     Ok(answer.into())
-}
-
-/// An error in handling a `DIFFERS` request.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum DifferencesError {
-    #[error("{0}")]
-    Malformed(#[from] Malformed),
-    #[error("{0}")]
-    Storage(#[from] storage::Error),
 }

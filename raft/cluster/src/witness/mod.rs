@@ -51,27 +51,30 @@ use accord_transport::Disk;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use accord_transport::codec;
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::health::recovery::Recovery;
-pub(crate) use active_level::check_stored_level;
-pub use era::ChannelEra;
+use crate::rpc::NO_SUCH_REQUEST;
 use era::Era;
 use era::EraConflict;
-pub(crate) use first_start::mark_restored;
 use history::History;
-pub use levels::Levels;
-pub(crate) use levels::SUPPORTED_LEVELS;
 use memory::DiskRecord;
 use memory::MergeResult;
 use repairs::Repairs;
 use restored::RestoreState;
 use restored::Sightings;
-pub use restored::Unrestored;
 use wire::Introduction;
 use wire::ReportedMark;
+
+pub(crate) use active_level::check_stored_level;
+pub use era::ChannelEra;
+pub(crate) use first_start::mark_restored;
+pub use levels::Levels;
+pub(crate) use levels::SUPPORTED_LEVELS;
+pub use restored::Unrestored;
 
 /// The start history of this disk.
 const HISTORY_FACT: &str = "starts";
@@ -83,9 +86,6 @@ const RESTORE_FACT: &str = "restored";
 const REPLACED_FACT: &str = "nodes replaced in this era";
 /// The reason why this disk must never be used again.
 const VERDICT_FACT: &str = "disk is out of date";
-/// The rejection text for an unknown request kind. Level-1 versions respond to an introduction with this
-/// text.
-pub(crate) const NO_SUCH_REQUEST: &str = "this node knows no such request";
 /// The decoding limit for a fact, large enough for the longest history.
 const FACT_BYTES_MAX: usize = 64 << 10;
 
@@ -156,7 +156,7 @@ pub(crate) struct Witness {
     is_superseded: AtomicBool,
     pub(crate) repairs: Repairs,
     /// Wakes the task that sends repair records to the peers that lack them.
-    repairs_changed: Notify,
+    pub(crate) repairs_changed: Notify,
     /// The active feature level, as last read from the directory.
     level: AtomicU32,
     /// Whether level-1 peers are rejected. They cannot introduce their disks.
@@ -441,9 +441,8 @@ impl Witness {
     pub(crate) fn receive_report(
         self: &Arc<Self>,
         node: NodeId,
-        received: &[u8],
+        received: Vec<ReportedMark>,
     ) -> Result<(), Rejection> {
-        let received = wire::decode_seen(received).map_err(Rejection::of)?;
         // A change of era clears `met` before it forgets the marks, and so waits for this guard. A report from the
         // old era is either forgotten with them, or dropped here.
         let met = self.met.borrow();
@@ -453,6 +452,19 @@ impl Witness {
         };
         drop(met);
         self.stop_if_at_fault(judged)
+    }
+
+    /// Accepts a peer's introduction, and returns this node's. May block on an fsync.
+    pub(crate) fn serve_introduction(
+        self: &Arc<Self>,
+        from: NodeId,
+        body: Bytes,
+    ) -> Result<Bytes, Rejection> {
+        if let Err(error) = self.accept_introduction(from, &body) {
+            // The peer detects the same mismatch in the response, and logs it.
+            tracing::debug!(node = from, %error, "rejected a peer's introduction");
+        }
+        Ok(self.introduce().map_err(Rejection::of)?.into())
     }
 
     /// Handles a peer's refusal of this node's disk. May block on an fsync.

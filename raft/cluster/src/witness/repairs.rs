@@ -160,7 +160,7 @@ impl Repairs {
     }
 
     /// Marks a record as stored by a peer.
-    pub(super) fn mark_held(&self, node: NodeId, id: RepairId) {
+    pub(crate) fn mark_held(&self, node: NodeId, id: RepairId) {
         if let Some(held) = lock(&self.state).held_by.get_mut(&node) {
             held.insert(id);
         }

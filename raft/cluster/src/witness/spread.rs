@@ -1,9 +1,5 @@
-//! Creates, receives and sends the records of channel repairs.
+//! Creates and stores the records of channel repairs.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -14,40 +10,6 @@ use super::era::ChannelEra;
 use super::repairs::CHANNELS_MAX;
 use super::repairs::Repair;
 use super::repairs::RepairId;
-use crate::rpc::kind;
-
-/// The timeout for a peer to store a record.
-const SEND_DEADLINE: Duration = Duration::from_secs(10);
-/// The delay before retrying a peer that was down or did not respond.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// Sends each peer the records that it lacks, one at a time, until this node stops.
-pub(crate) async fn run(witness: Arc<Witness>) {
-    let (ctx, repairs) = (&witness.ctx, &witness.repairs);
-    let mut stopping = ctx.stopping.subscribe();
-    while !ctx.is_stopping() {
-        let mut must_retry = false;
-        for node in ctx.roster.view().nodes.keys().copied() {
-            while let Some((id, record)) = repairs.missing_on(node) {
-                let is_stored = match ctx.peer(node) {
-                    Some(peer) => peer.call(kind::REPAIR, record, SEND_DEADLINE).await.is_ok(),
-                    None => false,
-                };
-                if !is_stored {
-                    must_retry = true;
-                    break;
-                }
-                repairs.mark_held(node, id);
-            }
-        }
-        tokio::select! {
-            biased;
-            _ = stopping.wait_for(|stopping| *stopping) => {}
-            () = witness.repairs_changed.notified() => {}
-            () = pause(RETRY_PAUSE), if must_retry => {}
-        }
-    }
-}
 
 impl Witness {
     pub(crate) fn channel_era(&self, group: GroupId) -> ChannelEra {

@@ -1,5 +1,6 @@
 //! The wire format of introductions and disk reports.
 
+use accord_machine::directory::WITNESS_LEVEL;
 use accord_machine::directory::roster::Roster;
 use accord_transport::Disk;
 use accord_transport::NodeId;
@@ -14,9 +15,35 @@ use super::history::History;
 use super::levels::Levels;
 use super::repairs::RepairId;
 use super::restored::RestoreState;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
+use crate::rpc::format::Empty;
+use crate::rpc::format::Raw;
 
 /// The decoding limit, large enough for the longest history and the marks of the largest possible cluster.
 const BYTES_MAX: usize = 256 << 10;
+
+/// Introduces the sender and its disk. This is the first request on a link, and the response is the receiver's
+/// introduction.
+pub(crate) struct Introduce;
+
+impl Request for Introduce {
+    const KIND: u8 = 24;
+    const LEVEL: u32 = WITNESS_LEVEL;
+    const NEEDS_INTRODUCTION: bool = false;
+    type Body = Raw;
+    type Response = Raw;
+}
+
+/// Reports the high-water marks of all disks known to the sender.
+pub(crate) struct ReportDisks;
+
+impl Request for ReportDisks {
+    const KIND: u8 = 25;
+    const LEVEL: u32 = WITNESS_LEVEL;
+    type Body = Bincode<Vec<ReportedMark>, BYTES_MAX>;
+    type Response = Empty;
+}
 
 /// A reported high-water mark of one node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -82,16 +109,6 @@ pub(super) fn encode_trailer(roster: Option<&Roster>, restore: Option<&RestoreSt
         Some(restore) => codec::encode(&(roster.unwrap_or(&Roster::default()), restore)),
         None => roster.map(codec::encode).unwrap_or_default(),
     }
-}
-
-pub(crate) fn encode_seen(seen: &[ReportedMark]) -> Vec<u8> {
-    codec::encode(&seen)
-}
-
-/// # Errors
-/// If the bytes are malformed.
-pub(super) fn decode_seen(bytes: &[u8]) -> Result<Vec<ReportedMark>, Malformed> {
-    codec::decode::<_, BYTES_MAX>(bytes)
 }
 
 #[cfg(test)]
@@ -160,9 +177,6 @@ mod tests {
         fn any_bytes_end_well(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = Introduction::decode(&bytes);
             let _ = decode_restore(&bytes);
-            if let Ok(seen) = decode_seen(&bytes) {
-                prop_assert_eq!(decode_seen(&encode_seen(&seen)).unwrap(), seen);
-            }
         }
     }
 }

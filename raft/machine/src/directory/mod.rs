@@ -65,6 +65,8 @@ const LEVEL_VERSION: u8 = 1;
 
 /// The initial feature level of a directory.
 pub const FIRST_LEVEL: u32 = 1;
+/// The level from which nodes check each other's disks.
+pub const WITNESS_LEVEL: u32 = 2;
 /// The feature level that introduced grants and bans.
 pub const RULES_LEVEL: u32 = 3;
 /// The feature level that introduced [`CreateChannelAvoiding`].

@@ -12,6 +12,7 @@ use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_storage::Store;
+use accord_transport::NodeId;
 use accord_transport::Rejection;
 use futures_util::StreamExt;
 use futures_util::TryStreamExt;
@@ -32,7 +33,7 @@ use crate::api::ReadError;
 use crate::groups::Groups;
 use crate::groups::positions;
 use crate::health::recovery::Recovery;
-use crate::rpc::hibernation::PositionReport;
+use crate::rpc::positions::PositionReport;
 
 /// The maximum number of reads in progress. Each holds a storage snapshot, which delays erasure.
 const READS_MAX: usize = 8;
@@ -67,7 +68,11 @@ impl Holder {
     }
 
     /// Reports on the replicas of these groups, without opening them.
-    pub(crate) async fn survey(&self, groups: Vec<u64>) -> Result<Reports, Rejection> {
+    pub(crate) async fn survey(
+        self: Arc<Self>,
+        _: NodeId,
+        groups: Vec<u64>,
+    ) -> Result<Reports, Rejection> {
         check_count(groups.len())?;
         let ids = groups.into_iter().map(GroupId).collect();
         let found = positions::own(&self.groups.ctx, &self.recovery, ids).await;
@@ -84,7 +89,11 @@ impl Holder {
     }
 
     /// Begins or continues a read.
-    pub(crate) async fn read(self: &Arc<Self>, request: Read) -> Result<Piece, Rejection> {
+    pub(crate) async fn read(
+        self: Arc<Self>,
+        _: NodeId,
+        request: Read,
+    ) -> Result<Piece, Rejection> {
         let (mut reader, slot) = match request {
             Read::Begin(items) => {
                 check_count(items.len())?;

@@ -27,9 +27,12 @@ use super::wire;
 use super::wire::Item;
 use super::wire::Piece;
 use super::wire::Read;
+use super::wire::ReadBackup;
 use super::wire::Reports;
+use super::wire::SurveyReplicas;
 use crate::groups::Groups;
-use crate::rpc::kind;
+use crate::rpc;
+use crate::rpc::CLIENT_DEADLINE;
 use crate::witness::Witness;
 
 /// The timeout for a piece. The first may wait for elections in channels whose leader has died.
@@ -222,49 +225,35 @@ impl BackupStream {
     }
 
     async fn survey_node(&self, node: NodeId, groups: &[u64]) -> Result<Reports, Rejection> {
+        let groups = groups.to_vec();
         match node == self.groups.ctx.node() {
-            true => self.holder.survey(groups.to_vec()).await,
+            true => Arc::clone(&self.holder).survey(node, groups).await,
             false => {
-                self.call(
-                    node,
-                    kind::BACKUP_SURVEY,
-                    wire::encode(&groups),
-                    kind::CLIENT_DEADLINE,
-                )
-                .await
+                self.call::<SurveyReplicas>(node, groups, CLIENT_DEADLINE)
+                    .await
             }
         }
     }
 
     async fn read(&self, node: NodeId, request: Read) -> Result<Piece, Rejection> {
         match node == self.groups.ctx.node() {
-            true => self.holder.read(request).await,
-            false => {
-                self.call(
-                    node,
-                    kind::BACKUP_READ,
-                    wire::encode(&request),
-                    READ_DEADLINE,
-                )
-                .await
-            }
+            true => Arc::clone(&self.holder).read(node, request).await,
+            false => self.call::<ReadBackup>(node, request, READ_DEADLINE).await,
         }
     }
 
-    async fn call<T: bincode::Decode<()>>(
+    async fn call<R: rpc::Request>(
         &self,
         node: NodeId,
-        kind: u8,
-        body: Bytes,
+        body: rpc::Body<R>,
         deadline: Duration,
-    ) -> Result<T, Rejection> {
-        let response = match self.groups.ctx.peer(node) {
-            Some(peer) => peer.call(kind, body, deadline).await,
-            None => Err(CallError::Down),
+    ) -> Result<rpc::Response<R>, Rejection> {
+        let peer = self.groups.ctx.peer(node);
+        let response = match peer.map(|peer| R::call(&peer, &body, deadline)) {
+            Some(response) => response.await,
+            None => Err(CallError::Down.into()),
         };
-        let response =
-            response.map_err(|error| Rejection::of(format_args!("node {node}: {error}")))?;
-        wire::decode(&response).map_err(Rejection::of)
+        response.map_err(|error| Rejection::of(format_args!("node {node}: {error}")))
     }
 
     fn history(&self, cluster_id: u64, group: u64) -> u64 {

@@ -1,16 +1,36 @@
-//! The wire format of the `BACKUP_SURVEY` and `BACKUP_READ` requests.
+//! The peer requests of backups.
 
+use accord_machine::directory::BACKUP_LEVEL;
 use accord_transport::NodeId;
-use accord_transport::codec;
-use accord_transport::codec::Malformed;
 use bincode::Decode;
 use bincode::Encode;
-use bytes::Bytes;
 
 use super::Position;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
 
 /// The decoding limit, set by a piece that ends with the largest entry.
 const BYTES_MAX: usize = 8 << 20;
+
+/// Requests the state of the replicas of these groups.
+pub(crate) struct SurveyReplicas;
+
+impl Request for SurveyReplicas {
+    const KIND: u8 = 39;
+    const LEVEL: u32 = BACKUP_LEVEL;
+    type Body = Bincode<Vec<u64>, BYTES_MAX>;
+    type Response = Bincode<Reports, BYTES_MAX>;
+}
+
+/// Requests the first or the next piece of some groups' backup.
+pub(crate) struct ReadBackup;
+
+impl Request for ReadBackup {
+    const KIND: u8 = 40;
+    const LEVEL: u32 = BACKUP_LEVEL;
+    type Body = Bincode<Read, BYTES_MAX>;
+    type Response = Bincode<Piece, BYTES_MAX>;
+}
 
 /// The state of one replica. A log id is given as its term and index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -51,12 +71,4 @@ pub(crate) struct Piece {
     pub(crate) frames: Vec<u8>,
     /// The number with which the read continues, unless it is complete.
     pub(crate) next: Option<u64>,
-}
-
-pub(crate) fn encode(value: &impl Encode) -> Bytes {
-    codec::encode(value).into()
-}
-
-pub(crate) fn decode<T: Decode<()>>(body: &[u8]) -> Result<T, Malformed> {
-    codec::decode::<T, BYTES_MAX>(body)
 }

@@ -4,14 +4,16 @@
 //! that have not confirmed are no majority of any of those channels, none of them can commit a write or serve
 //! a linearizable read again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use accord_consensus::quorum;
+use accord_machine::directory::CHANGES_LEVEL;
 use accord_machine::directory::Object;
 use accord_machine::directory::deletion;
 use accord_machine::directory::deletion::Holders;
 use accord_transport::NodeId;
-use bytes::Bytes;
+use accord_transport::Rejection;
 use futures_util::future::join_all;
 
 use super::blocking;
@@ -19,16 +21,31 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
 use crate::groups::Groups;
-use crate::rpc::kind;
+use crate::rpc::Request;
+use crate::rpc::format::Empty;
 
 /// The time that a peer has to confirm. It bounds the delay that one slow node adds to a deletion.
 const PEER_DEADLINE: Duration = Duration::from_secs(3);
+
+/// Waits until the receiver has caught up with the directory, and has stopped the groups of all deleted channels.
+pub(crate) struct ConfirmDeletions;
+
+impl Request for ConfirmDeletions {
+    const KIND: u8 = 35;
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Body = Empty;
+    type Response = Empty;
+}
+
+pub(crate) async fn serve(groups: Arc<Groups>, _: NodeId, (): ()) -> Result<(), Rejection> {
+    locally(&groups).await.map_err(Rejection::of)
+}
 
 /// Waits until this node has stopped the groups of all deletions that were committed before the call.
 ///
 /// # Errors
 /// `NoLeader` on timeout. See also [`ReadError`].
-pub(crate) async fn locally(groups: &Groups) -> Result<(), ReadError> {
+async fn locally(groups: &Groups) -> Result<(), ReadError> {
     groups.directory().is_caught_up().await?;
     let timeout = groups.ctx.options.timing.request_timeout;
     let stopped = tokio::time::timeout(timeout, groups.wait_for_deletions());
@@ -54,7 +71,7 @@ pub(crate) async fn everywhere(groups: &Groups, object: Object) -> Result<bool, 
 /// Asks every peer to catch up with the directory and its deletions. Returns those that did not confirm.
 pub(crate) async fn ask_peers(ctx: &Context, deadline: Duration) -> Vec<NodeId> {
     let calls = ctx.peers().into_iter().map(|peer| async move {
-        let call = peer.call(kind::CONFIRM_DELETIONS, Bytes::new(), deadline);
+        let call = ConfirmDeletions::call(&peer, &(), deadline);
         call.await.is_err().then(|| peer.node())
     });
     join_all(calls).await.into_iter().flatten().collect()

@@ -1,5 +1,6 @@
 //! Destroys the local data of deleted channels, once their groups have stopped.
 
+use crate::context::stored_number;
 use accord_machine::directory::deletion;
 use accord_machine::directory::deletion::Deletion;
 use accord_runtime::pause;
@@ -15,7 +16,6 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
 use crate::groups::Groups;
-use crate::rpc::kind;
 
 /// The number of deletions whose data this node has destroyed.
 const DESTROYED_FACT: &str = "deletions destroyed";
@@ -64,8 +64,8 @@ pub(crate) fn pending(groups: &Groups) -> Result<u64, ReadError> {
 }
 
 fn destroyed(ctx: &Context) -> Result<u64, ReadError> {
-    let fact = ctx.store.fact(DESTROYED_FACT).map_err(storage_error)?;
-    Ok(fact.and_then(|fact| kind::number(&fact)).unwrap_or(0))
+    let number = stored_number(&ctx.store, DESTROYED_FACT).map_err(storage_error)?;
+    Ok(number.unwrap_or(0))
 }
 
 async fn destroy(groups: &Groups, mut ids: Vec<GroupId>) -> Result<(), ReadError> {

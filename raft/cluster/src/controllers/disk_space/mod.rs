@@ -8,13 +8,12 @@ use std::time::Duration;
 use accord_storage::Space;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
-use bytes::Bytes;
 
 use crate::context::Context;
 use crate::groups::Groups;
-use crate::groups::disk_space::encode;
+use crate::groups::disk_space::ReportSpace;
 use crate::groups::disk_space::update_exclusion;
-use crate::rpc::kind;
+use crate::rpc::Request;
 
 /// The interval between disk space checks, and between reports while space is low.
 const CHECK_INTERVAL: Duration = PING_EVERY.saturating_mul(2);
@@ -62,8 +61,7 @@ fn broadcast(ctx: &Context, space: Space) {
     for node in ctx.nodes() {
         if let Some(peer) = ctx.peer(node).filter(|peer| peer.is_up()) {
             // Ignore the response: a report of low disk space is repeated, and expires automatically.
-            let body = Bytes::copy_from_slice(&[encode(space)]);
-            drop(peer.call(kind::DISK_SPACE, body, REPORT_DEADLINE));
+            drop(ReportSpace::call(&peer, &space, REPORT_DEADLINE));
         }
     }
 }

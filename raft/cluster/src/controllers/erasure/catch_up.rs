@@ -30,6 +30,7 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::holding;
 use crate::groups::positions;
+use crate::rpc;
 
 /// The number of groups whose positions are compared at a time.
 const PAGE_GROUPS: usize = 1_024;
@@ -155,7 +156,7 @@ impl Erasure {
         let ids: Vec<GroupId> = held.iter().map(|(id, ..)| *id).collect();
         let mut reports = BTreeMap::new();
         for peer in self.ctx.peers().iter().filter(|peer| peer.is_up()) {
-            let report = positions::fetch(peer, &ids, POSITIONS_DEADLINE).await?;
+            let report = rpc::positions::fetch(peer, &ids, POSITIONS_DEADLINE).await?;
             reports.insert(peer.node(), report);
         }
         let (_, own) = positions::own(&self.ctx, &self.recovery, ids).await?;

@@ -14,13 +14,14 @@ use futures_util::future::join_all;
 
 use super::Erasure;
 use super::wire;
+use super::wire::AskErasure;
 use super::wire::Changes;
 use super::wire::Cursor;
+use super::wire::Question;
 use super::wire::Report;
-use super::wire::Request;
 use crate::api::ReadError;
 use crate::api::storage_error;
-use crate::rpc::kind;
+use crate::rpc::Request;
 
 /// The timeout for a peer's response.
 const DEADLINE: Duration = Duration::from_secs(3);
@@ -43,17 +44,17 @@ pub(super) async fn run(erasure: Arc<Erasure>) {
 }
 
 impl Erasure {
-    /// Handles a peer's `ERASURE` request.
-    ///
-    /// # Errors
-    /// Fails if the request is malformed or the store is closed.
-    pub(crate) async fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, Rejection> {
-        let response = match wire::decode(body).map_err(Rejection::of)? {
-            Request::Report(report) => {
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        from: NodeId,
+        question: Question,
+    ) -> Result<Bytes, Rejection> {
+        let response = match question {
+            Question::Report(report) => {
                 self.receive_report(from, report);
                 wire::encode(&self.report())
             }
-            Request::Changes(cursor) => {
+            Question::Changes(cursor) => {
                 wire::encode(&self.changes(cursor).await.map_err(Rejection::of)?)
             }
         };
@@ -64,7 +65,7 @@ impl Erasure {
     pub(super) async fn send_reports(&self, peers: &[Peer]) -> Vec<(NodeId, Report)> {
         let exchanges = peers.iter().map(|peer| async move {
             let report = self.report();
-            let response = ask(peer, &Request::Report(report.clone())).await?;
+            let response = ask(peer, &Question::Report(report.clone())).await?;
             self.receive_report(peer.node(), response);
             Some((peer.node(), report))
         });
@@ -74,7 +75,7 @@ impl Erasure {
     /// Returns the groups that have changed on a node since `cursor`, or `None` if the node does not respond.
     pub(super) async fn changes_on(&self, node: NodeId, cursor: Option<Cursor>) -> Option<Changes> {
         match self.ctx.peer(node) {
-            Some(peer) => ask(&peer, &Request::Changes(cursor)).await,
+            Some(peer) => ask(&peer, &Question::Changes(cursor)).await,
             None => self.changes(cursor).await.ok(),
         }
     }
@@ -114,10 +115,10 @@ impl Erasure {
     }
 }
 
-async fn ask<T: Decode<()>>(peer: &Peer, request: &Request) -> Option<T> {
+async fn ask<T: Decode<()>>(peer: &Peer, request: &Question) -> Option<T> {
     if !peer.is_up() {
         return None;
     }
-    let response = peer.call(kind::ERASURE, wire::encode(request).into(), DEADLINE);
+    let response = AskErasure::call(peer, request, DEADLINE);
     wire::decode(&response.await.ok()?).ok()
 }

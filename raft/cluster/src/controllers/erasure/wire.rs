@@ -1,20 +1,35 @@
-//! The bodies of `ERASURE` requests and responses. Pure.
+//! The peer request of erasure, and its values. Pure.
 
 use std::collections::BTreeMap;
 
+use accord_machine::directory::CHANGES_LEVEL;
 use accord_transport::NodeId;
 use accord_transport::codec;
 use accord_transport::codec::Malformed;
 use bincode::Decode;
 use bincode::Encode;
 
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
+use crate::rpc::format::Raw;
+
 pub(crate) use codec::encode;
 
 /// More than the longest list of changed groups needs.
 const BYTES_MAX: usize = 2 << 20;
 
+/// Exchanges the progress of erasure, or lists the groups that have text to erase.
+pub(crate) struct AskErasure;
+
+impl Request for AskErasure {
+    const KIND: u8 = 34;
+    const LEVEL: u32 = CHANGES_LEVEL;
+    type Body = Bincode<Question, BYTES_MAX>;
+    type Response = Raw;
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Request {
+pub(crate) enum Question {
     /// The response is the receiver's [`Report`].
     Report(Report),
     /// The response is [`Changes`].

@@ -13,22 +13,23 @@ mod close;
 mod policy;
 mod returned;
 pub(crate) mod sweep;
+pub(crate) mod wire;
 
 use std::sync::Arc;
 
 use accord_consensus::LeaderPosition;
 use accord_machine::DIRECTORY;
 use accord_storage::GroupId;
-use accord_transport::codec::Malformed;
-use bytes::Bytes;
+use accord_transport::NodeId;
+use accord_transport::Rejection;
 
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::health::recovery::Recovery;
-use crate::rpc::hibernation;
-use crate::rpc::hibernation::CaughtUp;
 use absences::Absences;
+use wire::CaughtUp;
+use wire::IdleGroup;
 
 pub(crate) struct Hibernation {
     ctx: Arc<Context>,
@@ -47,18 +48,19 @@ impl Hibernation {
         })
     }
 
-    /// Handles a `CAUGHT_UP` request. Reports for each group whether the local replica has caught up with the
-    /// leader, and how long the group has been idle on this node.
-    ///
-    /// # Errors
-    /// If the request is malformed.
-    pub(crate) fn handle_caught_up(&self, body: &[u8]) -> Result<Bytes, Malformed> {
+    /// Reports for each group whether the local replica has caught up with the leader, and how long the group has been
+    /// idle on this node.
+    pub(crate) fn serve_poll(
+        self: &Arc<Self>,
+        _: NodeId,
+        idle: Vec<IdleGroup>,
+    ) -> Result<Vec<CaughtUp>, Rejection> {
         let now_ms = self.ctx.now_ms();
         let asleep = CaughtUp {
             has_caught_up: false,
             unused_ms: now_ms,
         };
-        let answers = hibernation::decode(body)?.into_iter().map(|idle| {
+        let answers = idle.into_iter().map(|idle| {
             let look = |group: &Group| CaughtUp {
                 has_caught_up: is_caught_up_to(group, idle.place()),
                 unused_ms: now_ms.saturating_sub(group.used_ms()),
@@ -66,18 +68,19 @@ impl Hibernation {
             let found = self.groups.registry.look(GroupId(idle.group), look);
             found.unwrap_or(asleep)
         });
-        Ok(hibernation::encode_caught_up(&answers.collect()))
+        Ok(answers.collect())
     }
 
-    /// Handles a `HIBERNATE` request: closes the local replicas of groups that their leader has closed.
+    /// Closes the local replicas of groups that their leader has closed.
     ///
-    /// A replica closes even if it was used after the `CAUGHT_UP` request. It cannot stay open without its
+    /// A replica closes even if it was used after the poll. It cannot stay open without its
     /// leader, and the next use wakes both.
-    ///
-    /// # Errors
-    /// If the request is malformed.
-    pub(crate) fn hibernate(&self, body: &[u8]) -> Result<(), Malformed> {
-        for idle in hibernation::decode(body)? {
+    pub(crate) fn serve_hibernate(
+        self: &Arc<Self>,
+        _: NodeId,
+        idle: Vec<IdleGroup>,
+    ) -> Result<(), Rejection> {
+        for idle in idle {
             let id = GroupId(idle.group);
             let may = |group: &Group| is_caught_up_to(group, idle.place());
             if id != DIRECTORY

@@ -26,7 +26,8 @@ use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::positions;
-use crate::rpc::hibernation;
+use crate::rpc;
+use crate::rpc::positions::POSITIONS_MAX;
 
 /// The maximum number of groups woken concurrently. It is low because they compete with client requests.
 const CONCURRENCY_MAX: usize = 8;
@@ -96,9 +97,9 @@ impl Hibernation {
     async fn catch_up(&self, node: NodeId) -> bool {
         let lagging: Vec<_> = self.absences.take(node).into_iter().collect();
         let mut all = true;
-        for (done, some) in lagging.chunks(hibernation::POSITIONS_MAX).enumerate() {
+        for (done, some) in lagging.chunks(POSITIONS_MAX).enumerate() {
             self.absences
-                .set_waking(node, lagging.len() - done * hibernation::POSITIONS_MAX);
+                .set_waking(node, lagging.len() - done * POSITIONS_MAX);
             let differing = match self.differing(node, some.to_vec()).await {
                 Ok(differing) => differing,
                 Err(error) => {
@@ -113,12 +114,7 @@ impl Hibernation {
             all &= self.wake(node, differing).await;
         }
         self.absences.set_waking(node, 0);
-        for some in self
-            .ctx
-            .delivery
-            .followed()
-            .chunks(hibernation::POSITIONS_MAX)
-        {
+        for some in self.ctx.delivery.followed().chunks(POSITIONS_MAX) {
             let groups = match self.held_by_both(node, some.to_vec()).await {
                 Ok(groups) => self.differing(node, groups).await,
                 Err(error) => Err(error),
@@ -169,7 +165,7 @@ impl Hibernation {
             return Ok(groups);
         }
         let peer = self.ctx.peer(node).ok_or(ReadError::NoLeader)?;
-        let theirs = positions::fetch(&peer, &groups, POSITIONS_DEADLINE).await?;
+        let theirs = rpc::positions::fetch(&peer, &groups, POSITIONS_DEADLINE).await?;
         // Read the local positions last, so that entries received during the request do not cause a wake-up.
         let (groups, ours) = positions::own(&self.ctx, &self.recovery, groups).await?;
         if theirs.len() != ours.len() {

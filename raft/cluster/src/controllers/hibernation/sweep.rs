@@ -9,7 +9,6 @@ use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
-use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::Hibernation;
@@ -22,15 +21,17 @@ use super::policy::Role;
 use super::policy::Timeouts;
 use super::policy::decide;
 use super::policy::evict_before_ms;
+use super::wire::CaughtUp;
+use super::wire::Hibernate;
+use super::wire::IDLE_MAX;
+use super::wire::IdleGroup;
+use super::wire::PollIdle;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::group::Replica;
 use crate::groups::registry::Retired;
-use crate::rpc::hibernation;
-use crate::rpc::hibernation::CaughtUp;
-use crate::rpc::hibernation::IdleGroup;
-use crate::rpc::kind;
+use crate::rpc::Request;
 
 /// Bounds of the sweep interval, which is otherwise a quarter of the idle time.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
@@ -38,7 +39,7 @@ const PAUSE_MAX: Duration = PING_EVERY.saturating_mul(2);
 /// The minimum idle time for eviction, however many groups are open. Closing and reopening three replicas
 /// costs a few milliseconds of CPU time, about as much as keeping them open for a second.
 const EVICTION_IDLE: Duration = Duration::from_secs(1);
-/// The timeout for `CAUGHT_UP` and `HIBERNATE` requests.
+/// The timeout for a follower's response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of groups that close concurrently.
 const CONCURRENT_CLOSES_MAX: usize = 256;
@@ -323,7 +324,7 @@ impl Sweep<'_> {
         caught_up
     }
 
-    /// Sends each follower `CAUGHT_UP` requests for batches of groups. A failed request yields an empty
+    /// Polls each follower about batches of groups. A failed request yields an empty
     /// response.
     fn caught_up_requests(
         &self,
@@ -331,21 +332,16 @@ impl Sweep<'_> {
     ) -> Vec<impl Future<Output = (NodeId, Vec<IdleGroup>, Vec<CaughtUp>)> + use<>> {
         let mut caught_up_requests = Vec::new();
         for (node, idle) in self.by_follower(idle) {
-            for some in idle.chunks(hibernation::IDLE_MAX) {
+            for some in idle.chunks(IDLE_MAX) {
                 let some = some.to_vec();
-                let call = self.ctx.peer(node).map(|peer| {
-                    peer.call(kind::CAUGHT_UP, hibernation::encode(&some), REQUEST_TIMEOUT)
-                });
+                let peer = self.ctx.peer(node);
+                let call = peer.map(|peer| PollIdle::call(&peer, &some, REQUEST_TIMEOUT));
                 caught_up_requests.push(async move {
-                    let answer = match call {
+                    let answers = match call {
                         Some(call) => call.await.unwrap_or_default(),
-                        None => Bytes::new(),
+                        None => Vec::new(),
                     };
-                    (
-                        node,
-                        some,
-                        hibernation::decode_caught_up(&answer).unwrap_or_default(),
-                    )
+                    (node, some, answers)
                 });
             }
         }
@@ -365,9 +361,9 @@ impl Sweep<'_> {
             let Some(peer) = self.ctx.peer(node) else {
                 continue;
             };
-            for some in idle.chunks(hibernation::IDLE_MAX) {
+            for some in idle.chunks(IDLE_MAX) {
                 // A follower that misses this request closes after it stops receiving heartbeats.
-                drop(peer.call(kind::HIBERNATE, hibernation::encode(some), REQUEST_TIMEOUT));
+                drop(Hibernate::call(&peer, &some.to_vec(), REQUEST_TIMEOUT));
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Admits a new replica on this node, before the group's leader adds it as a learner.
 
+use std::sync::Arc;
+
 use accord_consensus::completion;
 use accord_machine::directory::moves;
 use accord_machine::directory::moves::Placement;
@@ -21,7 +23,7 @@ const ADMITTED_FACT: &str = "last admission";
 /// # Errors
 /// If the request is outdated, or the replica cannot accept entries yet.
 pub(crate) async fn admit(
-    groups: &Groups,
+    groups: Arc<Groups>,
     leader: NodeId,
     request: Admit,
 ) -> Result<(), Rejection> {

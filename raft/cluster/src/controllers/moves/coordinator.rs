@@ -27,9 +27,10 @@ use super::scan;
 use super::scan::Scan;
 use super::scan::Target;
 use super::status::Board;
-use super::wire;
 use super::wire::Advance;
+use super::wire::AdvanceMove;
 use super::wire::Progress;
+use super::wire::ReadMoves;
 use super::wire::Report;
 use super::wire::Step;
 use crate::api::ReadError;
@@ -38,7 +39,8 @@ use crate::context::Context;
 use crate::groups::Groups;
 use crate::groups::disk_space;
 use crate::groups::group::Replica;
-use crate::rpc::kind;
+use crate::rpc::CLIENT_DEADLINE;
+use crate::rpc::Request;
 
 /// The maximum number of running moves, with and without a limit on their rate. Each runs openraft on all its nodes.
 const THROTTLED_MAX: usize = 16;
@@ -93,10 +95,9 @@ pub(super) async fn run(
 }
 
 async fn fetch_report(ctx: &Context, leader: Option<NodeId>) -> Option<Report> {
-    let call = ctx
-        .peer(leader?)?
-        .call(kind::MOVES, bytes::Bytes::new(), IDLE_INTERVAL);
-    wire::decode(&call.await.ok()?).ok()
+    ReadMoves::call(&ctx.peer(leader?)?, &(), IDLE_INTERVAL)
+        .await
+        .ok()
 }
 
 struct Coordinator {
@@ -277,12 +278,7 @@ impl Coordinator {
             let Some(peer) = peer else {
                 return (request, driver.advance(request).await);
             };
-            let call = peer.call(
-                kind::MOVE,
-                wire::encode(&request),
-                ADVANCE_MAX + kind::CLIENT_DEADLINE,
-            );
-            let step = call.await.ok().and_then(|body| wire::decode(&body).ok());
+            let step = AdvanceMove::call(&peer, &request, ADVANCE_MAX + CLIENT_DEADLINE).await;
             (request, step.unwrap_or(Step::NotLeader(None)))
         });
     }

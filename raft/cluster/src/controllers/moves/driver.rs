@@ -27,8 +27,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio::time::timeout;
 
-use super::wire;
 use super::wire::Admit;
+use super::wire::AdmitReplica;
 use super::wire::Advance;
 use super::wire::Step;
 use crate::api::Consistency;
@@ -41,7 +41,9 @@ use crate::groups::group::Replica;
 use crate::groups::leadership::policy::Penalty;
 use crate::groups::leadership::standings;
 use crate::groups::recovery::promise::DISK_LOST;
-use crate::rpc::kind;
+use crate::rpc;
+use crate::rpc::CLIENT_DEADLINE;
+use crate::rpc::Request;
 
 /// The timeout for one request.
 pub(super) const ADVANCE_MAX: Duration = Duration::from_secs(20);
@@ -104,7 +106,6 @@ impl Driver {
         })
     }
 
-    /// Handles a `MOVE` request.
     pub(crate) async fn advance(&self, request: Advance) -> Step {
         let id = GroupId(request.group);
         if !lock(&self.running).insert(id) {
@@ -315,16 +316,13 @@ async fn led_replica(group: &GroupHandle) -> Result<Arc<Replica>, Step> {
 /// Returns false if the node is recovering from the loss of its disk.
 async fn admit(group: &GroupHandle, node: NodeId, request: Admit) -> Result<bool, Step> {
     let answer = match group.ctx.peer(node) {
-        Some(peer) => {
-            peer.call(kind::ADMIT, wire::encode(&request), kind::CLIENT_DEADLINE)
-                .await
-        }
-        None => Err(CallError::Down),
+        Some(peer) => AdmitReplica::call(&peer, &request, CLIENT_DEADLINE).await,
+        None => Err(CallError::Down.into()),
     };
     match answer {
-        Ok(_) => Ok(true),
-        Err(CallError::Refused(why)) if why == DISK_LOST => Ok(false),
-        Err(CallError::Down) => Err(Step::Failed(format!(
+        Ok(()) => Ok(true),
+        Err(error) if error.is_refusal(DISK_LOST) => Ok(false),
+        Err(rpc::Error::Call(CallError::Down)) => Err(Step::Failed(format!(
             "node {} cannot reach node {node}",
             group.ctx.node()
         ))),

@@ -1,6 +1,7 @@
 //! Follows the directory's log of placement changes on this node. It reroutes groups and sockets at once, and then
 //! releases the replicas that have moved away.
 
+use crate::context::stored_number;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,6 @@ use crate::groups::Groups;
 use crate::groups::feed;
 use crate::groups::group::Replica;
 use crate::groups::holding;
-use crate::rpc::kind;
 
 /// The number of placement changes after which this node has released its replicas.
 const RELEASED_FACT: &str = "placements released";
@@ -149,8 +149,9 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result
 
 async fn release(groups: &Arc<Groups>, rerouted: &watch::Sender<u64>) -> Result<(), ReadError> {
     let ctx = &groups.ctx;
-    let fact = ctx.store.fact(RELEASED_FACT).map_err(storage_error)?;
-    let mut done = fact.and_then(|fact| kind::number(&fact)).unwrap_or(0);
+    let mut done = stored_number(&ctx.store, RELEASED_FACT)
+        .map_err(storage_error)?
+        .unwrap_or(0);
     let mut rerouted = rerouted.subscribe();
     loop {
         let waited = rerouted

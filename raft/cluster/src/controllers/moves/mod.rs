@@ -29,6 +29,9 @@ pub(crate) mod wire;
 
 use std::sync::Arc;
 
+use accord_transport::NodeId;
+use accord_transport::Rejection;
+
 use crate::groups::Groups;
 use driver::Driver;
 use status::Board;
@@ -46,6 +49,22 @@ impl Moves {
             driver: Driver::new(groups),
             board: Arc::default(),
         })
+    }
+
+    pub(crate) async fn serve_advance(
+        self: Arc<Self>,
+        _: NodeId,
+        request: wire::Advance,
+    ) -> Result<wire::Step, Rejection> {
+        Ok(self.driver.advance(request).await)
+    }
+
+    pub(crate) fn serve_report(
+        self: &Arc<Self>,
+        _: NodeId,
+        (): (),
+    ) -> Result<wire::Report, Rejection> {
+        Ok(wire::Report::clone(&self.board.report()))
     }
 
     /// Runs until the node stops.

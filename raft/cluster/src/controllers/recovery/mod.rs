@@ -34,8 +34,8 @@ use crate::groups::recovery::rules;
 use crate::groups::recovery::survivors::old_stores::OldStores;
 use crate::groups::recovery::survivors::source;
 use crate::health::recovery::Recovery;
-use crate::rpc::kind;
-use crate::rpc::status::StatusResponse;
+use crate::rpc::replica::FallBack;
+use crate::rpc::replica::Status;
 use crate::witness::Witness;
 
 /// The maximum number of groups that recover concurrently: enough to hide network latency, and few enough
@@ -386,7 +386,7 @@ impl Rejoin {
         // If no peer knows a leader, send the request to all of them, so that they elect one.
         for node in asked {
             // The request itself wakes the group, so the response is ignored.
-            drop(group.ask(node, kind::FALL_BACK, INQUIRY_DEADLINE));
+            drop(group.ask::<FallBack>(node, INQUIRY_DEADLINE));
         }
     }
 
@@ -420,8 +420,8 @@ fn become_voter(group: &Group, replica: &Replica) {
 /// Returns the peer that leads the group, according to the peer with the highest term.
 async fn find_leader(group: &Group, others: &[NodeId]) -> Option<NodeId> {
     let calls = others.iter().filter_map(|node| {
-        let call = group.ask(*node, kind::STATUS, INQUIRY_DEADLINE)?;
-        Some(async move { StatusResponse::decode(&call.await.ok()?).ok() })
+        let call = group.ask::<Status>(*node, INQUIRY_DEADLINE)?;
+        Some(async move { call.await.ok() })
     });
     let answers = futures_util::future::join_all(calls).await;
     let answers = answers.into_iter().flatten().map(|answer| answer.status());

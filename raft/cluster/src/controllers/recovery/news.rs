@@ -4,18 +4,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::directory::FIRST_LEVEL;
 use accord_runtime::pause;
 use accord_runtime::vital;
 use accord_transport::NodeId;
-use bytes::Bytes;
 
 use crate::health::recovery::Recovery;
-use crate::rpc::kind;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
+use crate::rpc::format::Empty;
 use crate::witness::Witness;
 
 /// The timeout for a report, and the delay before a retry.
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Reports whether the sender is recovering from the loss of its disk.
+pub(crate) struct ReportRecovery;
+
+impl Request for ReportRecovery {
+    const KIND: u8 = 23;
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Bincode<bool, 8>;
+    type Response = Empty;
+}
 
 /// Spawns a task that sends this node's recovery status to a peer, retrying until the peer responds or
 /// disconnects.
@@ -30,8 +42,7 @@ pub(crate) fn report(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: Nod
             // After `accord recover`, the source node needs this node to form a quorum.
             let is_needed = witness.sole_source().is_some();
             let is_excluded = !is_needed && recovery.is_excluded();
-            let body = Bytes::copy_from_slice(&[u8::from(is_excluded)]);
-            let reported = peer.call(kind::RECOVERS, body, REPORT_DEADLINE);
+            let reported = ReportRecovery::call(&peer, &is_excluded, REPORT_DEADLINE);
             let is_delivered =
                 reported.await.is_ok() && (is_needed || is_excluded == recovery.is_excluded());
             if is_delivered {

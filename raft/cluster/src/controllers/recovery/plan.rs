@@ -19,6 +19,7 @@ use crate::groups::group::Replica;
 use crate::groups::positions;
 use crate::groups::recovery::survivors::choice::Choices;
 use crate::health::recovery::Recovery;
+use crate::rpc;
 
 /// The number of groups examined per page. A page must fit into one `POSITIONS` request.
 const PAGE_GROUPS: usize = 1_000;
@@ -110,7 +111,7 @@ async fn replica_states(
             continue;
         }
         let reports = match ctx.peer(node) {
-            Some(peer) => positions::fetch(&peer, &groups, PAGE_DEADLINE).await?,
+            Some(peer) => rpc::positions::fetch(&peer, &groups, PAGE_DEADLINE).await?,
             None => positions::own(ctx, recovery, groups.clone()).await?.1,
         };
         if reports.len() != groups.len() {

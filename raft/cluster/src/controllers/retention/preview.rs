@@ -13,12 +13,14 @@ use accord_machine::Pos;
 use accord_machine::View;
 use accord_machine::channel;
 use accord_machine::directory;
+use accord_machine::directory::CHECKED_LEVEL;
 use accord_machine::directory::Object;
 use accord_machine::directory::moves;
 use accord_machine::directory::settings;
 use accord_machine::directory::settings::Retention;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
+use accord_transport::Rejection;
 use bincode::Decode;
 use bincode::Encode;
 use futures_util::StreamExt as _;
@@ -32,11 +34,14 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::groups::heads;
-use crate::rpc::kind;
+use crate::rpc::CLIENT_DEADLINE;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
 
 /// The number of channels per request to a peer.
 const PAGE_CHANNELS: usize = 256;
+/// The decoding limit, far above the size of one page.
+const BYTES_MAX: usize = 1 << 20;
 
 /// The messages that have expired under a policy, and the number of channels that have any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,8 +50,18 @@ pub struct RetentionPreview {
     pub channels: u64,
 }
 
+/// Counts the messages of several channels that have expired under a policy.
+pub(crate) struct CountExpired;
+
+impl Request for CountExpired {
+    const KIND: u8 = 42;
+    const LEVEL: u32 = CHECKED_LEVEL;
+    type Body = Bincode<ExpiryQuery, BYTES_MAX>;
+    type Response = Bincode<Counts, BYTES_MAX>;
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Request {
+pub(crate) struct ExpiryQuery {
     policy: Retention,
     now_ms: u64,
     groups: Vec<u64>,
@@ -84,9 +99,16 @@ pub(crate) async fn of(
     }
 }
 
-/// Counts in this node's replicas.
-pub(crate) async fn answer(groups: &Arc<Groups>, request: Request) -> Counts {
-    let Request {
+pub(crate) async fn serve(
+    groups: Arc<Groups>,
+    _: NodeId,
+    request: ExpiryQuery,
+) -> Result<Counts, Rejection> {
+    Ok(count_locally(&groups, request).await)
+}
+
+async fn count_locally(groups: &Arc<Groups>, request: ExpiryQuery) -> Counts {
+    let ExpiryQuery {
         policy,
         now_ms,
         groups: mut ids,
@@ -175,7 +197,7 @@ async fn count_page(
         fetch(
             groups,
             node,
-            Request {
+            ExpiryQuery {
                 policy,
                 now_ms,
                 groups: ids,
@@ -194,11 +216,12 @@ async fn count_page(
     majorities.into_iter().map(newest).collect()
 }
 
-async fn fetch(groups: &Arc<Groups>, node: NodeId, request: Request) -> Option<Counts> {
+async fn fetch(groups: &Arc<Groups>, node: NodeId, request: ExpiryQuery) -> Option<Counts> {
     if node == groups.ctx.node() {
-        return Some(answer(groups, request).await);
+        return Some(count_locally(groups, request).await);
     }
     let peer = groups.ctx.peer(node).filter(|peer| peer.is_up())?;
-    let response = peer.call(kind::EXPIRY, heads::encode(&request), kind::CLIENT_DEADLINE);
-    heads::decode(&response.await.ok()?).ok()
+    CountExpired::call(&peer, &request, CLIENT_DEADLINE)
+        .await
+        .ok()
 }

@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_consensus::quorum;
+use accord_machine::directory::PLACEMENT_LEVEL;
 use accord_machine::directory::roster::ROSTER_NODES_MAX;
 use accord_runtime::pause_until;
 use accord_transport::CallError;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
 use accord_transport::Peer;
+use accord_transport::Rejection;
 use accord_transport::Traffic;
+use accord_transport::URGENT;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
@@ -32,7 +35,11 @@ use crate::groups::Groups;
 use crate::groups::readmission;
 use crate::health::recovery::Recovery;
 use crate::health::vitals::report::Report;
-use crate::rpc::kind;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
+use crate::rpc::format::Empty;
+use crate::rpc::format::Format as _;
+use crate::rpc::format::Raw;
 
 /// The number of beats between reports: about a second.
 const REPORT_BEATS: u32 = 3;
@@ -46,6 +53,32 @@ const RESIGNATION_DELAY: Duration = Duration::from_millis(600);
 const READMISSIONS_MAX: usize = 16;
 /// The flow id for probes. No group has this id.
 const PROBE_FLOW: u64 = u64::MAX;
+/// The decoding limit, far above the size of a report with a link to every node.
+const REPORT_BYTES_MAX: usize = 1 << 20;
+
+/// Reports the sender's vitals. Urgent, so that its round-trip time excludes queueing.
+pub(crate) struct ReportVitals;
+
+impl Request for ReportVitals {
+    const KIND: u8 = URGENT | 30;
+    const LEVEL: u32 = PLACEMENT_LEVEL;
+    type Body = Bincode<Report, REPORT_BYTES_MAX>;
+    type Response = Empty;
+}
+
+/// Sends padding to measure the capacity of a link.
+pub(crate) struct Probe;
+
+impl Request for Probe {
+    const KIND: u8 = 31;
+    const LEVEL: u32 = PLACEMENT_LEVEL;
+    type Body = Raw;
+    type Response = Empty;
+}
+
+pub(crate) fn serve_probe(_: &Arc<Context>, _: NodeId, _: Bytes) -> Result<(), Rejection> {
+    Ok(())
+}
 
 struct Monitor {
     groups: Arc<Groups>,
@@ -210,7 +243,7 @@ impl Monitor {
 
     fn publish(&self, ctx: &Context) {
         ctx.vitals.post(ctx.node(), self.report.clone());
-        let body = [self.report.encode()];
+        let body = [<ReportVitals as Request>::Body::encode(&self.report)];
         for peer in &self.peers {
             let (node, sent_at, round_trips) =
                 (peer.node(), Instant::now(), self.round_trips.clone());
@@ -221,7 +254,13 @@ impl Monitor {
                 }
             };
             // No retry is needed: a peer that is down receives a later report.
-            drop(peer.call_then(Traffic::Control, kind::VITALS, &body, DEADLINE, answered));
+            drop(peer.call_then(
+                Traffic::Control,
+                ReportVitals::KIND,
+                &body,
+                DEADLINE,
+                answered,
+            ));
         }
     }
 
@@ -241,15 +280,8 @@ impl Monitor {
                 .get(&peer.node())
                 .and_then(|it| it.probe_bytes(rate))
             {
-                let body = [Bytes::from(vec![0; bytes.min(probes::BYTES_MAX)])];
-                // The link measures the throughput, so the response is ignored.
-                drop(peer.call_then(
-                    Traffic::Bulk(PROBE_FLOW),
-                    kind::PROBE,
-                    &body,
-                    DEADLINE,
-                    drop,
-                ));
+                let padding = Bytes::from(vec![0; bytes.min(probes::BYTES_MAX)]);
+                Probe::notify(peer, Traffic::Bulk(PROBE_FLOW), &padding, DEADLINE);
             }
         }
     }

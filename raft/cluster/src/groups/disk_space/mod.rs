@@ -18,31 +18,52 @@ pub(crate) mod freeing;
 
 use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
+use accord_machine::directory::FIRST_LEVEL;
 use accord_storage::GroupId;
 use accord_storage::Space;
 use accord_transport::NodeId;
+use accord_transport::Rejection;
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::api::WriteError;
 use crate::context::Context;
+use crate::rpc::Request;
+use crate::rpc::format::Empty;
+use crate::rpc::format::Format;
 
-/// Encodes the body of a [`kind::DISK_SPACE`](crate::rpc::kind::DISK_SPACE) request. Nodes of the first release
-/// only distinguish zero from non-zero.
-pub(crate) fn encode(space: Space) -> u8 {
-    match space {
-        Space::Ample => 0,
-        Space::Short => 1,
-        Space::Scarce => 2,
-        Space::Full => 3,
-    }
+/// Reports the sender's disk space.
+pub(crate) struct ReportSpace;
+
+impl Request for ReportSpace {
+    const KIND: u8 = 15;
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = SpaceByte;
+    type Response = Empty;
 }
 
-fn decode(body: &[u8]) -> Space {
-    match body.first() {
-        Some(0) => Space::Ample,
-        Some(2) => Space::Scarce,
-        Some(3) => Space::Full,
-        _ => Space::Short,
+/// Nodes of the first release only distinguish zero from non-zero.
+pub(crate) struct SpaceByte;
+
+impl Format for SpaceByte {
+    type Value = Space;
+
+    fn encode(space: &Space) -> Bytes {
+        Bytes::from_static(match space {
+            Space::Ample => &[0],
+            Space::Short => &[1],
+            Space::Scarce => &[2],
+            Space::Full => &[3],
+        })
+    }
+
+    fn decode(bytes: Bytes) -> Result<Space, Rejection> {
+        Ok(match bytes.first() {
+            Some(0) => Space::Ample,
+            Some(2) => Space::Scarce,
+            Some(3) => Space::Full,
+            _ => Space::Short,
+        })
     }
 }
 
@@ -150,9 +171,8 @@ fn blocking_nodes(replicas: &[Replica]) -> Vec<NodeId> {
 
 /// Records a peer's disk space report. Returns true if the peer accepts entries again, which the caller
 /// treats as a reconnect.
-pub(crate) fn receive_report(ctx: &Context, node: NodeId, body: &[u8]) -> bool {
-    ctx.known_space
-        .record_report(node, decode(body), Instant::now());
+pub(crate) fn receive_report(ctx: &Context, node: NodeId, space: Space) -> bool {
+    ctx.known_space.record_report(node, space, Instant::now());
     update_exclusion(ctx, node)
 }
 
@@ -191,8 +211,9 @@ mod tests {
 
     #[test]
     fn a_report_round_trips_and_any_byte_is_one() {
+        let decode = |bytes: &[u8]| SpaceByte::decode(Bytes::copy_from_slice(bytes)).unwrap();
         for space in [Space::Ample, Space::Short, Space::Scarce, Space::Full] {
-            assert_eq!(decode(&[encode(space)]), space);
+            assert_eq!(decode(&SpaceByte::encode(&space)), space);
         }
         assert_eq!([decode(&[]), decode(&[77])], [Space::Short; 2]);
     }

@@ -19,8 +19,8 @@ use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
 use crate::groups::leadership::policy;
 use crate::groups::leadership::standings;
-use crate::rpc::kind;
-use crate::rpc::status::StatusResponse;
+use crate::rpc::replica::FallBack;
+use crate::rpc::replica::Status;
 
 /// The delay between successive candidates, which avoids split votes.
 const STAGGER: Duration = Duration::from_millis(120);
@@ -177,7 +177,7 @@ fn request_missed_move(group: &Group, replica: &Replica) {
     {
         for other in voters.iter().filter(|other| **other != node) {
             // The request itself wakes the group, so the response is ignored.
-            drop(group.ask(*other, kind::FALL_BACK, STATUS_DEADLINE));
+            drop(group.ask::<FallBack>(*other, STATUS_DEADLINE));
         }
     }
 }
@@ -319,9 +319,9 @@ pub(super) async fn others(group: &Group, voters: &[NodeId]) -> Vec<VoterStatus>
         .iter()
         .filter(|node| **node != ctx.node() && ctx.is_up(**node) && !ctx.has_resigned(**node));
     let calls = asked.filter_map(|node| {
-        let call = group.ask(*node, kind::STATUS, STATUS_DEADLINE)?;
+        let call = group.ask::<Status>(*node, STATUS_DEADLINE)?;
         Some(async move {
-            let answer = StatusResponse::decode(&call.await.ok()?).ok()?;
+            let answer = call.await.ok()?;
             let status = answer.status();
             Some(VoterStatus {
                 node: *node,

@@ -20,13 +20,14 @@ use tokio::time::Instant;
 use crate::api::Channel;
 use crate::context::Context;
 use crate::groups::disk_space;
+use crate::rpc;
+use crate::rpc::Request;
+use crate::rpc::feed::Feed;
 use crate::rpc::feed::FeedRequest;
+use crate::rpc::feed::Follow;
 use crate::rpc::feed::FollowRequest;
 use crate::rpc::feed::Update;
 use crate::rpc::feed::WAIT_MAX;
-use crate::rpc::kind;
-use crate::rpc::messages;
-use crate::rpc::query;
 
 /// The initial backoff before trying another replica after a failure. It doubles with each consecutive
 /// failure.
@@ -118,19 +119,15 @@ async fn long_poll(
         after,
         wait_ms,
     };
-    match peer.call(kind::FOLLOW, request.encode(), deadline).await {
-        Ok(response) => query::decode_response(&response).ok(),
-        Err(error) if query::is_unknown_request(&error) => {
+    match Follow::call(&peer, &request, deadline).await {
+        Ok(update) => update.ok(),
+        Err(rpc::Error::Unsupported(_)) => {
             let request = FeedRequest {
                 group,
                 after: after.seq,
                 wait_ms,
             };
-            let response = peer
-                .call(kind::FEED, request.encode(), deadline)
-                .await
-                .ok()?;
-            let found = messages::decode_response(&response).ok()?;
+            let found = Feed::call(&peer, &request, deadline).await.ok()?.ok()?;
             Some(Update::Events(Committed::of_messages(
                 after,
                 found.messages,

@@ -65,6 +65,7 @@ use super::outbox::OutgoingPart;
 use super::outbox::PARTS_IN_FLIGHT_MAX;
 use super::outbox::PendingCommand;
 use super::outbox::SendResult;
+use super::submit::Submit;
 use super::submit::Submitted;
 use crate::api::memory::Memory;
 use crate::budget::Budget;
@@ -72,7 +73,7 @@ use crate::budget::memory_of;
 use crate::groups::disk_space;
 use crate::groups::group::sequence::Sequences;
 use crate::health::clocks::Clocks;
-use crate::rpc::kind;
+use crate::rpc::Request;
 
 /// The maximum number of pending commands in one lane. Further commands are rejected immediately.
 const COMMANDS_WAITING_MAX: usize = 65_536;
@@ -658,7 +659,7 @@ impl Lane {
             let header = Bytes::copy_from_slice(&group.id.0.to_le_bytes());
             let call = peer.call_parts(
                 Traffic::Live(group.id.0),
-                kind::SUBMIT,
+                Submit::KIND,
                 &[header, sending.part],
                 SUBMIT_DEADLINE,
             );

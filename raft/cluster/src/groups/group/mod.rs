@@ -35,8 +35,6 @@ use accord_machine::directory::moves;
 use accord_machine::directory::moves::Placement;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
-use accord_transport::ResponseFuture;
-use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::sync::MutexGuard;
 use tokio::sync::Notify;
@@ -47,6 +45,10 @@ use crate::api::WriteError;
 use crate::context::Context;
 use crate::groups::disk_space;
 use crate::groups::disk_space::freeing;
+use crate::rpc;
+use crate::rpc::Request;
+use crate::rpc::format::OneGroup;
+use crate::rpc::replica::FallBack;
 use appends::Appends;
 use closing::Closing;
 use host::Host;
@@ -444,8 +446,7 @@ impl Group {
             Some(leader) if leader == self.ctx.node() => {
                 replica.consensus.fall_back_if_overdue().await.is_ok()
             }
-            Some(leader) => match self.ask(leader, crate::rpc::kind::FALL_BACK, FALL_BACK_DEADLINE)
-            {
+            Some(leader) => match self.ask::<FallBack>(leader, FALL_BACK_DEADLINE) {
                 Some(call) => call.await.is_ok(),
                 None => false,
             },
@@ -454,10 +455,12 @@ impl Group {
     }
 
     /// Sends `node` a request whose body is only this group's id. Returns `None` for an unknown node.
-    pub(crate) fn ask(&self, node: NodeId, kind: u8, deadline: Duration) -> Option<ResponseFuture> {
-        let body = Bytes::copy_from_slice(&self.id.0.to_le_bytes());
-        let peer = self.ctx.peer(node)?;
-        Some(peer.call(kind, body, deadline))
+    pub(crate) fn ask<R: Request<Body = OneGroup>>(
+        &self,
+        node: NodeId,
+        deadline: Duration,
+    ) -> Option<impl Future<Output = Result<rpc::Response<R>, rpc::Error>> + use<R>> {
+        Some(R::call(&self.ctx.peer(node)?, &self.id, deadline))
     }
 
     pub(crate) fn is_candidate(&self) -> bool {

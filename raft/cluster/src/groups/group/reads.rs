@@ -5,6 +5,7 @@
 //! later requests that end at the same entry. A leader that had been paused could therefore confirm itself
 //! with stale responses from its socket buffers (docs/adr/0005).
 
+use crate::rpc::replica::Term;
 use std::future::Future;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -18,7 +19,6 @@ use tokio::sync::oneshot;
 
 use super::Group;
 use crate::api::ReadError;
-use crate::rpc::kind;
 
 /// The timeout for a voter's response.
 const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
     let others = membership.voters().iter().filter(|node| **node != leader);
     let mut answers: FuturesUnordered<_> = others
         .filter_map(|node| {
-            let call = group.ask(*node, kind::TERM, CONFIRM_DEADLINE)?;
+            let call = group.ask::<Term>(*node, CONFIRM_DEADLINE)?;
             Some(call.map(move |answer| (*node, answer)))
         })
         .collect();
@@ -46,17 +46,10 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
     let mut confirmed = Vec::new();
     while !membership.is_quorum(|node| node == leader || confirmed.contains(&node)) {
         match answers.next().await {
-            // The response is the voter's highest term, whether or not it is durable yet.
-            Some((node, Ok(answer)))
-                if kind::number(&answer).is_some_and(|known| known <= term) =>
-            {
-                confirmed.push(node)
-            }
-            Some((node, Ok(answer))) if !membership.voters().contains(&leader) => {
-                if let Some(later) = kind::number(&answer) {
-                    replica.consensus.step_down(later, node).await;
-                    return Err(ReadError::NoLeader);
-                }
+            Some((node, Ok(known))) if known <= term => confirmed.push(node),
+            Some((node, Ok(later))) if !membership.voters().contains(&leader) => {
+                replica.consensus.step_down(later, node).await;
+                return Err(ReadError::NoLeader);
             }
             Some(_) => {}
             None => return Err(ReadError::NoLeader),

@@ -23,7 +23,8 @@ use super::reads::ReadBatcher;
 use super::tap::DeliveryBuffer;
 use crate::api::Consistency;
 use crate::api::ReadError;
-use crate::rpc::kind;
+use crate::rpc::CLIENT_DEADLINE;
+use crate::rpc::replica::ReadIndex;
 
 /// The delay before a read retries its request to the leader.
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -332,8 +333,8 @@ impl GroupHandle {
         if leader == self.ctx.node() {
             return self.confirm().await.ok();
         }
-        let call = self.ask(leader, kind::READ_INDEX, kind::CLIENT_DEADLINE)?;
-        kind::number(&call.await.ok()?)
+        let call = self.ask::<ReadIndex>(leader, CLIENT_DEADLINE)?;
+        call.await.ok()
     }
 
     /// Confirms this node's leadership with a quorum, and returns the read index.

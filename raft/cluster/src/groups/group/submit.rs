@@ -2,11 +2,25 @@
 
 use accord_machine::Response;
 use accord_machine::decode_responses;
+use accord_machine::directory::FIRST_LEVEL;
 use accord_machine::encode_responses;
 use accord_transport::NodeId;
 use bytes::BufMut;
 use bytes::Bytes;
 use bytes::BytesMut;
+
+use crate::rpc::Request;
+use crate::rpc::format::Raw;
+
+/// Forwards a part to the group's leader. The body is the group's id and the part, and the response is [`Submitted`].
+pub(crate) struct Submit;
+
+impl Request for Submit {
+    const KIND: u8 = 8;
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Raw;
+    type Response = Raw;
+}
 
 const RESPONSES: u8 = 0;
 const NOT_LEADER: u8 = 1;

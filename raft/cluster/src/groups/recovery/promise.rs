@@ -7,7 +7,6 @@ use std::time::Duration;
 use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
 use accord_storage as storage;
-use accord_transport::CallError;
 use accord_transport::NodeId;
 
 use super::rules::Inquiry;
@@ -18,7 +17,7 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::group::Group;
 use crate::health::recovery::Recovery;
-use crate::rpc::kind;
+use crate::rpc::replica::Term;
 use crate::witness::Witness;
 
 /// The timeout for a voter to report its term or its leader.
@@ -93,7 +92,7 @@ pub(crate) async fn promise(
 /// Runs one round of inquiry, and returns the term to vote in.
 async fn inquire(witness: &Witness, group: &Group, inquiry: Inquiry<'_>) -> Result<u64, NoTerm> {
     let calls = inquiry.others.iter().filter_map(|node| {
-        let call = group.ask(*node, kind::TERM, INQUIRY_DEADLINE)?;
+        let call = group.ask::<Term>(*node, INQUIRY_DEADLINE)?;
         Some(async move { (*node, call.await) })
     });
     let mut reported = BTreeMap::new();
@@ -105,15 +104,12 @@ async fn inquire(witness: &Witness, group: &Group, inquiry: Inquiry<'_>) -> Resu
     };
     for (node, answer) in futures_util::future::join_all(calls).await {
         match answer {
-            Ok(body) => match kind::number(&body) {
-                Some(term) => drop(reported.insert(node, Report::Term(term))),
-                None => tracing::warn!(node, "received a malformed response to a term request"),
-            },
-            Err(CallError::Refused(why)) if why == DISK_LOST => {
+            Ok(term) => drop(reported.insert(node, Report::Term(term))),
+            Err(error) if error.is_refusal(DISK_LOST) => {
                 reported.insert(node, Report::DiskLost);
             }
             // The move has not admitted this node yet.
-            Err(CallError::Refused(why)) if why == NO_REPLICA && is_added(node) => {
+            Err(error) if error.is_refusal(NO_REPLICA) && is_added(node) => {
                 reported.insert(node, Report::Term(0));
             }
             Err(error) => {

@@ -1,14 +1,11 @@
-//! The body of a [`VITALS`](crate::rpc::kind::VITALS) request. Changing the layout requires a new request kind.
+//! The report that each node sends to its peers. Changing the layout requires a new kind of request.
 
 use std::fmt;
 use std::time::Duration;
 
-use accord_consensus::wire;
-use accord_consensus::wire::Malformed;
 use accord_transport::NodeId;
 use bincode::Decode;
 use bincode::Encode;
-use bytes::Bytes;
 
 /// One node's measurements of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -63,16 +60,6 @@ pub(crate) enum Slowness {
 }
 
 impl Report {
-    pub(crate) fn encode(&self) -> Bytes {
-        wire::encode(self)
-    }
-
-    /// # Errors
-    /// If the body is malformed.
-    pub(crate) fn decode(body: &[u8]) -> Result<Report, Malformed> {
-        wire::decode(body)
-    }
-
     pub(crate) fn link(&self, node: NodeId) -> Option<&LinkReport> {
         self.links.iter().find(|link| link.node == node)
     }
@@ -120,7 +107,6 @@ mod tests {
             ..Report::default()
         };
         let bytes = [1, 2, 0, 0, 1, 1, 1, 4, 1, 5, 1, 6, 7, 8, 9, 0, 1, 10];
-        assert_eq!(report.encode(), bytes[..]);
-        assert_eq!(Report::decode(&bytes).unwrap(), report);
+        assert_eq!(accord_transport::codec::encode(&report), bytes);
     }
 }

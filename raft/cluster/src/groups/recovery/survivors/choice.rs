@@ -1,5 +1,6 @@
 //! Chooses the copy from which each group continues. Runs on the source of `accord recover`.
 
+use super::wire::Question;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -10,7 +11,6 @@ use accord_machine::directory::moves;
 use accord_storage as storage;
 use accord_storage::GroupId;
 use accord_storage::LogId;
-use accord_transport::CallError;
 use accord_transport::Disk;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
@@ -22,16 +22,16 @@ use tokio::time::Instant;
 use super::lineage;
 use super::old_stores::subject_of;
 use super::source;
-use super::wire;
 use super::wire::Basis;
 use super::wire::Chosen;
 use super::wire::Offer;
+use super::wire::OfferCopy;
 use super::wire::Rank;
 use super::wire::Survey;
 use crate::api::format;
-use crate::rpc::kind;
+use crate::rpc;
+use crate::rpc::Request;
 use crate::witness;
-use crate::witness::NO_SUCH_REQUEST;
 use crate::witness::Witness;
 use crate::witness::era::Era;
 use crate::witness::stamp::Stamp;
@@ -186,19 +186,21 @@ impl Choices {
         ))
     }
 
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        from: NodeId,
+        question: Question,
+    ) -> Result<Chosen, Rejection> {
+        self.make(GroupId(question.group), question.withdraws.then_some(from))
+            .await
+    }
+
     async fn offer(&self, node: NodeId, survey: Survey) -> Result<Offer, Rejection> {
         let peer = self.witness.ctx.peer(node).ok_or("a voter was removed")?;
-        match peer
-            .call(
-                kind::RECOVERY_OFFER,
-                codec::encode(&survey).into(),
-                SURVEY_DEADLINE,
-            )
-            .await
-        {
-            Ok(body) => wire::decode(&body).map_err(Rejection::of),
+        match OfferCopy::call(&peer, &survey, SURVEY_DEADLINE).await {
+            Ok(offer) => Ok(offer),
             // An older version votes for the source without asking.
-            Err(CallError::Refused(why)) if why == NO_SUCH_REQUEST => Ok(Offer::TooLate),
+            Err(rpc::Error::Unsupported(_)) => Ok(Offer::TooLate),
             Err(error) => Err(format!("node {node} has not reported its old data: {error}").into()),
         }
     }

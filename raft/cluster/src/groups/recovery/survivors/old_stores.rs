@@ -137,6 +137,7 @@ struct OldStore {
 
 pub(crate) struct OldStores {
     witness: Arc<Witness>,
+    recovery: Arc<Recovery>,
     listed: Vec<(PathBuf, Era)>,
     /// The readable stores, from their first use until the rejoin is complete.
     open: Mutex<Option<Vec<OldStore>>>,
@@ -145,9 +146,10 @@ pub(crate) struct OldStores {
 }
 
 impl OldStores {
-    pub(crate) fn new(witness: &Arc<Witness>) -> Arc<OldStores> {
+    pub(crate) fn new(witness: &Arc<Witness>, recovery: &Arc<Recovery>) -> Arc<OldStores> {
         Arc::new(OldStores {
             witness: Arc::clone(witness),
+            recovery: Arc::clone(recovery),
             // A read error has already stopped the node.
             listed: list(&witness.ctx.store).unwrap_or_default(),
             open: Mutex::default(),
@@ -165,7 +167,18 @@ impl OldStores {
         *lock(&self.open) = Some(Vec::new());
     }
 
-    pub(crate) fn offer(&self, survey: Survey) -> Offer {
+    pub(crate) fn serve(self: &Arc<Self>, _: NodeId, survey: Survey) -> Result<Offer, Rejection> {
+        let group = GroupId(survey.group);
+        let vote = self.witness.ctx.store.vote(group).map_err(Rejection::of)?;
+        Ok(
+            match vote.is_none() && self.recovery.may_have_lost_state(group) {
+                true => self.offer(survey),
+                false => Offer::TooLate,
+            },
+        )
+    }
+
+    fn offer(&self, survey: Survey) -> Offer {
         let group = GroupId(survey.group);
         let is_usable = |(rank, old): &(Rank, OldStore)| {
             subject_of(&old.store, group) == Ok(Some(survey.subject))

@@ -6,13 +6,12 @@ use accord_storage::GroupId;
 use accord_transport::CallError;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
-use accord_transport::codec;
 
-use super::wire;
+use super::wire::ChooseCopy;
 use super::wire::Chosen;
 use super::wire::Question;
-use crate::rpc::kind;
-use crate::witness::NO_SUCH_REQUEST;
+use crate::rpc;
+use crate::rpc::Request;
 use crate::witness::Witness;
 
 /// The timeout for a choice. It covers the survey of the voters and one fsync.
@@ -66,17 +65,10 @@ async fn ask(witness: &Witness, question: Question) -> Result<Chosen, Rejection>
     let Some(source) = witness.era().source().and_then(|it| witness.ctx.peer(it)) else {
         return Ok(None);
     };
-    match source
-        .call(
-            kind::RECOVERY_SOURCE,
-            codec::encode(&question).into(),
-            DEADLINE,
-        )
-        .await
-    {
-        Ok(body) => wire::decode(&body).map_err(Rejection::of),
-        Err(CallError::Refused(why)) if why == NO_SUCH_REQUEST => Ok(None),
-        Err(CallError::Refused(why)) => Err(Rejection::of(why)),
+    match ChooseCopy::call(&source, &question, DEADLINE).await {
+        Ok(chosen) => Ok(chosen),
+        Err(rpc::Error::Unsupported(_)) => Ok(None),
+        Err(rpc::Error::Call(CallError::Refused(why))) => Err(Rejection::of(why)),
         Err(error) => Err(format!(
             "node {}, on which the cluster was recovered, does not respond: {error}",
             source.node()

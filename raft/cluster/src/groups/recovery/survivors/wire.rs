@@ -1,11 +1,12 @@
-//! The bodies of `RECOVERY_SOURCE` and `RECOVERY_OFFER`.
+//! The requests with which the nodes agree on the copy from which a group continues.
 
+use accord_machine::directory::CHECKED_LEVEL;
 use accord_transport::NodeId;
-use accord_transport::codec;
-use accord_transport::codec::Malformed;
 use bincode::Decode;
 use bincode::Encode;
 
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
 use crate::witness::era::Era;
 use crate::witness::stamp::Stamp;
 
@@ -13,6 +14,25 @@ use crate::witness::stamp::Stamp;
 const BYTES_MAX: usize = 1 << 10;
 
 /// Asks the recovery's source which copy of a group continues.
+pub(crate) struct ChooseCopy;
+
+impl Request for ChooseCopy {
+    const KIND: u8 = 43;
+    const LEVEL: u32 = CHECKED_LEVEL;
+    type Body = Bincode<Question, BYTES_MAX>;
+    type Response = Bincode<Chosen, BYTES_MAX>;
+}
+
+/// Asks a node for the position of its old copy of a group.
+pub(crate) struct OfferCopy;
+
+impl Request for OfferCopy {
+    const KIND: u8 = 44;
+    const LEVEL: u32 = CHECKED_LEVEL;
+    type Body = Bincode<Survey, BYTES_MAX>;
+    type Response = Bincode<Offer, BYTES_MAX>;
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Question {
     pub(crate) group: u64,
@@ -23,7 +43,6 @@ pub(crate) struct Question {
 /// The node whose old copy continues, or `None` if the source's own does.
 pub(crate) type Chosen = Option<NodeId>;
 
-/// Asks a node for its old copy of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Survey {
     pub(crate) group: u64,
@@ -63,10 +82,4 @@ pub(crate) struct Rank {
     pub(crate) era: Era,
     pub(crate) term: u64,
     pub(crate) index: u64,
-}
-
-/// # Errors
-/// If the body is malformed.
-pub(crate) fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, Malformed> {
-    codec::decode::<_, BYTES_MAX>(bytes)
 }

@@ -10,49 +10,35 @@ use accord_transport::Reply;
 use bytes::Buf;
 use bytes::Bytes;
 
-use super::Request;
-use super::replica::serving_replica;
+use super::serving_replica;
+use crate::groups::Groups;
 use crate::groups::disk_space::freeing;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::submit::Submitted;
-use crate::node::services::Services;
-use crate::rpc::kind;
 
-pub(super) struct Submit;
-
-impl Request for Submit {
-    const KIND: u8 = kind::SUBMIT;
-
-    fn handle(
-        services: &Arc<Services>,
-        from: NodeId,
-        mut body: Bytes,
-        reply: Reply,
-    ) -> Result<(), Rejection> {
-        if body.len() < 8 {
-            reply.refuse("a part without a group");
-            return Ok(());
-        }
-        let group = GroupId(body.get_u64_le());
-        if let Err(why) = is_part_of(from, &body) {
-            reply.refuse(&why.to_string());
-            return Ok(());
-        }
-        let group = services.groups.get(group);
-        if group.is_deleted() {
-            // The sender learns of the deletion from its own directory.
-            reply.ok(Submitted::NotLeader(None).encode());
-            return Ok(());
-        }
-        if group.admit().is_err() && !freeing::is_part(group.id, &body) {
-            reply.ok(Submitted::NoDiskSpace.encode());
-            return Ok(());
-        }
-        group.touch();
-        wake(&group);
-        group.lane().part(body, reply);
-        Ok(())
+pub(crate) fn part(groups: &Arc<Groups>, from: NodeId, mut body: Bytes, reply: Reply) {
+    if body.len() < 8 {
+        reply.refuse("a part without a group");
+        return;
     }
+    let group = GroupId(body.get_u64_le());
+    if let Err(why) = is_part_of(from, &body) {
+        reply.refuse(&why.to_string());
+        return;
+    }
+    let group = groups.get(group);
+    if group.is_deleted() {
+        // The sender learns of the deletion from its own directory.
+        reply.ok(Submitted::NotLeader(None).encode());
+        return;
+    }
+    if group.admit().is_err() && !freeing::is_part(group.id, &body) {
+        reply.ok(Submitted::NoDiskSpace.encode());
+        return;
+    }
+    group.touch();
+    wake(&group);
+    group.lane().part(body, reply);
 }
 
 /// Checks that the part belongs to a session of its sender. A group therefore stores sessions only for

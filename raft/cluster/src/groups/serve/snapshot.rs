@@ -1,63 +1,89 @@
 //! Handles the three requests of a snapshot transfer: begin, chunk and end.
 
+use std::sync::Arc;
+
+use accord_consensus::kind;
 use accord_consensus::wire;
+use accord_machine::directory::FIRST_LEVEL;
+use accord_storage::GroupId;
+use accord_transport::NodeId;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
+use super::Purpose;
 use super::TOO_FULL;
-use super::replica::Incoming;
-use super::replica::ReplicaRequest;
+use super::open;
+use crate::groups::Groups;
 use crate::groups::disk_space;
-use crate::rpc::kind;
+use crate::groups::group::Group;
+use crate::rpc::Request;
+use crate::rpc::format::Raw;
 
-pub(super) struct Begin;
-pub(super) struct Chunk;
-pub(super) struct End;
+/// Announces a snapshot.
+pub(crate) struct SnapshotBegin;
 
-impl ReplicaRequest for Begin {
+impl Request for SnapshotBegin {
     const KIND: u8 = kind::SNAPSHOT_BEGIN;
-
-    fn group(body: &Bytes) -> Result<u64, Rejection> {
-        let begin: wire::SnapshotBegin = wire::decode(body).map_err(Rejection::of)?;
-        Ok(begin.group)
-    }
-
-    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
-        check_disk_space(&asked)?;
-        asked.replica.consensus.on_snapshot_begin(&asked.body)
-    }
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Raw;
+    type Response = Raw;
 }
 
-impl ReplicaRequest for Chunk {
+/// Carries a part of a snapshot.
+pub(crate) struct SnapshotChunk;
+
+impl Request for SnapshotChunk {
     const KIND: u8 = kind::SNAPSHOT_CHUNK;
-
-    fn group(body: &Bytes) -> Result<u64, Rejection> {
-        let (header, _): (wire::SnapshotChunk, Bytes) =
-            wire::decode_parts(body.clone()).map_err(Rejection::of)?;
-        Ok(header.group)
-    }
-
-    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
-        check_disk_space(&asked)?;
-        asked.replica.consensus.on_snapshot_chunk(asked.body).await
-    }
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Raw;
+    type Response = Raw;
 }
 
-impl ReplicaRequest for End {
+/// Installs a snapshot.
+pub(crate) struct SnapshotEnd;
+
+impl Request for SnapshotEnd {
     const KIND: u8 = kind::SNAPSHOT_END;
-
-    fn group(body: &Bytes) -> Result<u64, Rejection> {
-        let end: wire::SnapshotEnd = wire::decode(body).map_err(Rejection::of)?;
-        Ok(end.group)
-    }
-
-    async fn answer(asked: Incoming<'_>) -> Result<Bytes, Rejection> {
-        asked.replica.consensus.on_snapshot_end(&asked.body).await
-    }
+    const LEVEL: u32 = FIRST_LEVEL;
+    type Body = Raw;
+    type Response = Raw;
 }
 
-fn check_disk_space(asked: &Incoming<'_>) -> Result<(), Rejection> {
-    match disk_space::accepts_snapshot(&asked.services.ctx, asked.group.id) {
+pub(crate) async fn begin(
+    groups: Arc<Groups>,
+    from: NodeId,
+    body: Bytes,
+) -> Result<Bytes, Rejection> {
+    let begin: wire::SnapshotBegin = wire::decode(&body).map_err(Rejection::of)?;
+    let (group, replica) = open(&groups, from, GroupId(begin.group), Purpose::Replication).await?;
+    check_disk_space(&group)?;
+    replica.consensus.on_snapshot_begin(&body)
+}
+
+pub(crate) async fn chunk(
+    groups: Arc<Groups>,
+    from: NodeId,
+    body: Bytes,
+) -> Result<Bytes, Rejection> {
+    let (header, _): (wire::SnapshotChunk, Bytes) =
+        wire::decode_parts(body.clone()).map_err(Rejection::of)?;
+    let (group, replica) = open(&groups, from, GroupId(header.group), Purpose::Replication).await?;
+    check_disk_space(&group)?;
+    replica.consensus.on_snapshot_chunk(body).await
+}
+
+pub(crate) async fn end(
+    groups: Arc<Groups>,
+    from: NodeId,
+    body: Bytes,
+) -> Result<Bytes, Rejection> {
+    let end: wire::SnapshotEnd = wire::decode(&body).map_err(Rejection::of)?;
+    let (_group, replica) = open(&groups, from, GroupId(end.group), Purpose::Replication).await?;
+    replica.consensus.on_snapshot_end(&body).await
+}
+
+fn check_disk_space(group: &Group) -> Result<(), Rejection> {
+    match disk_space::accepts_snapshot(&group.ctx, group.id) {
         true => Ok(()),
         false => Err(TOO_FULL.into()),
     }
@@ -81,7 +107,6 @@ mod tests {
     use crate::api::Timing;
     use crate::api::memory::Memory;
     use crate::node::Node;
-    use crate::node::peer::replica::answer;
 
     async fn start(dir: &tempfile::TempDir, free_bytes_min: u64) -> Node {
         let options = NodeOptions {
@@ -120,8 +145,8 @@ mod tests {
             let accepted = disk_space::accepts_snapshot(&node.services().ctx, GroupId(1));
             assert_eq!(accepted, accepts_channel);
             // A `SnapshotBegin`: the group, and the vote of a leader that this node does not know.
-            let begin = wire::encode(&(DIRECTORY.0, (99_u64, 2_u64, true)));
-            assert!(answer::<Begin>(node.services(), 2, begin).await.is_ok());
+            let body = wire::encode(&(DIRECTORY.0, (99_u64, 2_u64, true)));
+            assert!(begin(Arc::clone(node.groups()), 2, body).await.is_ok());
             // Stop before the data directory is removed, which would look like a disk failure.
             node.stop().await;
         }

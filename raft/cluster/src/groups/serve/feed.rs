@@ -10,101 +10,58 @@ use accord_machine::channel;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
-use accord_transport::Reply;
-use bytes::Bytes;
 
-use super::Request;
-use super::replica::open_for_read;
-use super::respond_async;
+use super::open_for_read;
 use crate::api::Consistency;
 use crate::api::Messages;
 use crate::api::Query;
 use crate::api::ReadError;
 use crate::api::Replay;
 use crate::api::storage_error;
+use crate::groups::Groups;
 use crate::groups::history;
-use crate::node::services::Services;
 use crate::rpc::feed::FeedRequest;
 use crate::rpc::feed::FollowRequest;
 use crate::rpc::feed::Update;
 use crate::rpc::feed::WAIT_MAX;
-use crate::rpc::kind;
-use crate::rpc::messages;
-use crate::rpc::query;
 
 /// The maximum number of messages and changes in one response.
 const EVENTS_MAX: usize = 512;
 
-pub(super) struct Follow;
-
-impl Request for Follow {
-    const KIND: u8 = kind::FOLLOW;
-
-    fn handle(
-        services: &Arc<Services>,
-        _: NodeId,
-        body: Bytes,
-        reply: Reply,
-    ) -> Result<(), Rejection> {
-        let services = Arc::clone(services);
-        respond_async(reply, async move {
-            let request = FollowRequest::decode(&body).map_err(Rejection::of)?;
-            Ok(query::encode_response(follow(&services, request).await))
-        });
-        Ok(())
-    }
+pub(crate) async fn follow(
+    groups: Arc<Groups>,
+    _: NodeId,
+    request: FollowRequest,
+) -> Result<Result<Update, ReadError>, Rejection> {
+    Ok(next_update(&groups, request).await)
 }
 
 /// Serves peers without positions. While such a peer runs, no channel has changes.
-pub(super) struct Feed;
-
-impl Request for Feed {
-    const KIND: u8 = kind::FEED;
-
-    fn handle(
-        services: &Arc<Services>,
-        _: NodeId,
-        body: Bytes,
-        reply: Reply,
-    ) -> Result<(), Rejection> {
-        let services = Arc::clone(services);
-        respond_async(reply, async move {
-            let FeedRequest {
-                group,
-                after,
-                wait_ms,
-            } = FeedRequest::decode(&body).map_err(Rejection::of)?;
-            let update = follow(
-                &services,
-                FollowRequest {
-                    group,
-                    after: Pos::of(after),
-                    wait_ms,
-                },
-            )
-            .await;
-            Ok(messages::encode_response(update.and_then(
-                |update| match update {
-                    Update::Events(batch) => {
-                        Ok(Messages::of_posts(batch.messages, batch.through.seq))
-                    }
-                    Update::Skipped(_) => Err(ReadError::NoLeader),
-                },
-            )))
-        });
-        Ok(())
-    }
+pub(crate) async fn feed(
+    groups: Arc<Groups>,
+    _: NodeId,
+    request: FeedRequest,
+) -> Result<Result<Messages, ReadError>, Rejection> {
+    let request = FollowRequest {
+        group: request.group,
+        after: Pos::of(request.after),
+        wait_ms: request.wait_ms,
+    };
+    let update = next_update(&groups, request).await;
+    Ok(update.and_then(|update| match update {
+        Update::Events(batch) => Ok(Messages::of_posts(batch.messages, batch.through.seq)),
+        Update::Skipped(_) => Err(ReadError::NoLeader),
+    }))
 }
 
 /// Waits for events after `request.after`. Holds no group handle while waiting, so a followed channel can
 /// hibernate.
-async fn follow(services: &Arc<Services>, request: FollowRequest) -> Result<Update, ReadError> {
+async fn next_update(groups: &Groups, request: FollowRequest) -> Result<Update, ReadError> {
     let id = GroupId(request.group);
-    let groups = &services.groups;
     let heads = match groups.feeds.of(id) {
         Some(heads) => heads,
         None => {
-            let (_group, replica) = open_for_read(services, id).await?;
+            let (_group, replica) = open_for_read(groups, id).await?;
             Arc::clone(replica.tap.heads())
         }
     };
@@ -118,7 +75,7 @@ async fn follow(services: &Arc<Services>, request: FollowRequest) -> Result<Upda
         // A timeout is not an error: nothing has happened.
         return Ok(Update::Events(Committed::empty(request.after)));
     }
-    let (group, replica) = open_for_read(services, id).await?;
+    let (group, replica) = open_for_read(groups, id).await?;
     // The cache's size limit is far below the maximum frame size.
     if let Some(recent) = replica.tap.recent_after(request.after, EVENTS_MAX) {
         return Ok(Update::Events(recent));

@@ -1,0 +1,87 @@
+//! Reads a channel for a node without a replica.
+
+use std::sync::Arc;
+
+use accord_machine::channel;
+use accord_storage::GroupId;
+use accord_transport::NodeId;
+use accord_transport::Rejection;
+
+use super::open_for_read;
+use crate::api::Consistency;
+use crate::api::Messages;
+use crate::api::Query;
+use crate::api::ReadError;
+use crate::groups::Groups;
+use crate::groups::agenda;
+use crate::groups::history;
+use crate::rpc::agenda::AgendaRequest;
+use crate::rpc::agenda::QueryResult;
+use crate::rpc::messages::ReadRequest;
+use crate::rpc::query::QueryRequest;
+
+/// The size of a state that is sent even over a congested link.
+const SMALL_STATE_BYTES_MAX: u64 = 64 << 10;
+
+pub(crate) async fn query(
+    groups: Arc<Groups>,
+    from: NodeId,
+    request: QueryRequest,
+) -> Result<Result<Messages, ReadError>, Rejection> {
+    Ok(answer(&groups, from, &request).await)
+}
+
+/// Serves a peer that predates positions.
+pub(crate) async fn messages(
+    groups: Arc<Groups>,
+    from: NodeId,
+    request: ReadRequest,
+) -> Result<Result<Messages, ReadError>, Rejection> {
+    let request = QueryRequest {
+        group: request.group,
+        is_linearizable: request.consistency() == Consistency::Linearizable,
+        query: request.range().map_or(Query::Extent, Query::Range),
+        reader: None,
+    };
+    query(groups, from, request).await
+}
+
+pub(crate) async fn agenda(
+    groups: Arc<Groups>,
+    _: NodeId,
+    request: AgendaRequest,
+) -> Result<Result<QueryResult, ReadError>, Rejection> {
+    let found = async {
+        let (group, _) = open_for_read(&groups, GroupId(request.group)).await?;
+        let replica = group.caught_up(request.consistency()).await?;
+        agenda::find(&replica, &request.what)
+    };
+    Ok(found.await)
+}
+
+async fn answer(
+    groups: &Groups,
+    from: NodeId,
+    request: &QueryRequest,
+) -> Result<Messages, ReadError> {
+    let (group, _) = open_for_read(groups, GroupId(request.group)).await?;
+    let replica = group.caught_up(request.consistency()).await?;
+    // Many large snapshots would fill the link's queue, which replication shares. The peer retries.
+    if matches!(request.query, Query::State { .. })
+        && groups
+            .ctx
+            .peer(from)
+            .is_some_and(|peer| peer.is_congested())
+        && channel::head(&replica.rows).is_ok_and(|head| head.state_bytes() > SMALL_STATE_BYTES_MAX)
+    {
+        return Err(ReadError::Busy);
+    }
+    let searches = &groups.searches;
+    history::answer(
+        searches,
+        &replica,
+        &request.query,
+        request.reader.as_deref(),
+    )
+    .await
+}
