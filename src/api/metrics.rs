@@ -370,6 +370,32 @@ fn write_store_metrics(text: &mut Text, metrics: &Metrics) {
         text.labelled("peer_refused_total", "reason", reason, *count as f64);
     }
     text.head(
+        "controller_steps_total",
+        "Steps of each background task.",
+        "counter",
+    );
+    for it in &metrics.controllers {
+        text.labelled(
+            "controller_steps_total",
+            "controller",
+            it.name,
+            it.steps as f64,
+        );
+    }
+    text.head(
+        "controller_failures_total",
+        "Steps that failed, and were retried.",
+        "counter",
+    );
+    for it in &metrics.controllers {
+        text.labelled(
+            "controller_failures_total",
+            "controller",
+            it.name,
+            it.failures as f64,
+        );
+    }
+    text.head(
         "clock_offset_seconds",
         "Offset of a node's clock from the cluster's median, as measured by this node. Positive means ahead.",
         "gauge",
@@ -458,6 +484,11 @@ mod tests {
                 ],
                 by_node: vec![("peer_up", "Up.", vec![(2, 1.0), (3, 0.0)])],
                 peer_refused: vec![("cluster", 3)],
+                controllers: vec![accord_raft::ControllerStats {
+                    name: "bans",
+                    steps: 9,
+                    failures: 1,
+                }],
                 clock_offsets: vec![(1, 0.0), (2, -0.25)],
                 fsync_seconds: (vec![(0.001, 4), (0.01, 5), (f64::INFINITY, 6)], 0.25),
             },
@@ -476,6 +507,12 @@ accord_peer_up{node=\"3\"} 0
 # HELP accord_peer_refused_total Rejected peer connections, by reason.
 # TYPE accord_peer_refused_total counter
 accord_peer_refused_total{reason=\"cluster\"} 3
+# HELP accord_controller_steps_total Steps of each background task.
+# TYPE accord_controller_steps_total counter
+accord_controller_steps_total{controller=\"bans\"} 9
+# HELP accord_controller_failures_total Steps that failed, and were retried.
+# TYPE accord_controller_failures_total counter
+accord_controller_failures_total{controller=\"bans\"} 1
 # HELP accord_clock_offset_seconds Offset of a node's clock from the cluster's median, as measured by this node. Positive means ahead.
 # TYPE accord_clock_offset_seconds gauge
 accord_clock_offset_seconds{node=\"1\"} 0

@@ -24,8 +24,13 @@ const NODES: u64 = 4;
 const PANICS_WITHIN: Duration = Duration::from_secs(150);
 /// The maximum wait for a channel to hibernate. The test continues either way.
 const ASLEEP_WITHIN: Duration = Duration::from_secs(5);
-/// The calls whose first argument is the name of a vital task.
-const STARTS: [&str; 3] = ["vital::run(", "vital::task(", "lifelong("];
+/// The texts that precede the name of a vital task.
+const STARTS: [&str; 4] = [
+    "vital::run(",
+    "vital::task(",
+    "lifelong(",
+    "const NAME: &'static str =",
+];
 
 /// This task starts only when the fast path itself switches to full Raft. `exercise` does not cause that reliably.
 const RARE: &str = "takeover";

@@ -8,7 +8,6 @@ use accord_machine::Committed;
 use accord_machine::DIRECTORY;
 use accord_machine::directory::roster::NodeState;
 use accord_runtime::beat::Beat;
-use accord_runtime::vital;
 use accord_storage::GroupId;
 use accord_storage::Store;
 use accord_transport::NodeId;
@@ -181,16 +180,6 @@ impl Context {
             _ = stopping.wait_for(|stopping| *stopping) => {}
             _ = work => {}
         }
-    }
-
-    /// Spawns a task that must run until the node stops. The process exits if the task ends sooner.
-    pub(crate) fn lifelong(
-        self: &Arc<Self>,
-        name: &'static str,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let ctx = Arc::clone(self);
-        tokio::spawn(vital::lifelong(name, task, move || ctx.is_stopping()));
     }
 }
 

@@ -540,8 +540,17 @@ pub struct Metrics {
     pub by_node: Vec<NodeGauge>,
     /// Rejected peer connections by reason.
     pub peer_refused: Vec<(&'static str, u64)>,
+    pub controllers: Vec<ControllerStats>,
     /// The offset of each node's clock from the median, in seconds. Positive means ahead.
     pub clock_offsets: Vec<(NodeId, f64)>,
     /// The fsync latency histogram: bucket bounds in seconds with cumulative counts, and the sum in seconds.
     pub fsync_seconds: (Vec<(f64, u64)>, f64),
+}
+
+/// The work of one background task since the node started.
+#[derive(Clone, Copy, Debug)]
+pub struct ControllerStats {
+    pub name: &'static str,
+    pub steps: u64,
+    pub failures: u64,
 }

@@ -1,8 +1,9 @@
-//! The task that polls the peers' clocks, warns about clock skew, and gives up leadership if this node's
-//! clock is wrong.
+//! Polls the peers' clocks, warns about clock skew, and reports when this node's clock stays wrong.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use accord_machine::directory::RULES_LEVEL;
@@ -11,11 +12,18 @@ use accord_runtime::lock::lock;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
 use accord_transport::Rejection;
+use accord_transport::Transport;
 use accord_transport::URGENT;
+use futures_util::FutureExt;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::runner::Controller;
+use super::runner::Next;
+use crate::api::ReadError;
 use crate::context::Context;
 use crate::health::clocks::judge::Accuracy;
 use crate::health::clocks::judge::OTHERS_MIN;
@@ -50,46 +58,60 @@ pub(crate) fn serve(_: &Arc<Context>, _: NodeId, (): ()) -> Result<u64, Rejectio
     Ok(clock::wall_us().cast_unsigned())
 }
 
-/// Runs until the node stops. Calls `yield_leadership` when this node should transfer its leadership to other nodes.
-pub(crate) async fn run(ctx: Arc<Context>, yield_leadership: impl FnMut() + Send) {
-    let Some(links) = ctx.transport() else {
-        return;
-    };
-    let mut sights = links.alive_changes();
-    let mut stopping = ctx.stopping.subscribe();
-    let mut monitor = Monitor::new(&ctx, yield_leadership);
-    let mut requests = FuturesUnordered::new();
-    let mut next = Instant::now();
-    loop {
-        tokio::select! {
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-            Some((request, answer)) = requests.next(), if !requests.is_empty() => {
-                monitor.survey.record(request, answer);
-            }
-            Ok(()) = sights.changed() => {}
-            () = ctx.clocks.jumped.notified() => {}
-            () = tokio::time::sleep_until(next) => {
-                next = ctx.next_beat(POLL_INTERVAL);
-                monitor.yield_leadership();
-                monitor.survey.start_period();
-            }
+pub(crate) struct ClockPoller {
+    monitor: Monitor,
+    requests: FuturesUnordered<BoxFuture<'static, (ClockRequest, ClockResponse)>>,
+    sights: watch::Receiver<u64>,
+    period_end: Instant,
+}
+
+impl ClockPoller {
+    /// Sets `stays_wrong` when this node should transfer its leadership to other nodes.
+    pub(crate) fn new(ctx: Arc<Context>, links: &Transport, stays_wrong: Arc<AtomicBool>) -> Self {
+        ClockPoller {
+            monitor: Monitor::new(ctx, stays_wrong),
+            requests: FuturesUnordered::new(),
+            sights: links.alive_changes(),
+            period_end: Instant::now(),
+        }
+    }
+}
+
+impl Controller for ClockPoller {
+    const NAME: &'static str = "clocks";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (ctx, monitor) = (Arc::clone(&self.monitor.ctx), &mut self.monitor);
+        if Instant::now() >= self.period_end {
+            self.period_end = ctx.next_beat(POLL_INTERVAL);
+            monitor.yield_leadership();
+            monitor.survey.start_period();
         }
         // Read the clock once: the judge must not see a jump that the survey has missed.
         let own = offset_us(clock::wall_us());
         let mut up = ctx.nodes();
         monitor.judge.set_alone(up == [ctx.node()]);
         up.retain(|node| ctx.peer(*node).is_some_and(|peer| peer.is_up()));
-        let due = monitor.survey.poll(own, &up);
-        requests.extend(
-            due.into_iter()
-                .map(|request| read_peer_clock(&ctx, request)),
-        );
-        monitor.judge(own, requests.is_empty());
+        let due = monitor.survey.poll(own, &up).into_iter();
+        let read = |request| read_peer_clock(Arc::clone(&ctx), request).boxed();
+        self.requests.extend(due.map(read));
+        monitor.judge(own, self.requests.is_empty());
+        Ok(Next::At(self.period_end))
+    }
+
+    async fn event(&mut self) {
+        tokio::select! {
+            Some((request, answer)) = self.requests.next() => self.monitor.survey.record(request, answer),
+            Ok(()) = self.sights.changed() => {}
+            () = self.monitor.ctx.clocks.jumped.notified() => {}
+        }
     }
 }
 
-/// Reads a peer's clock.
-async fn read_peer_clock(ctx: &Context, request: ClockRequest) -> (ClockRequest, ClockResponse) {
+async fn read_peer_clock(
+    ctx: Arc<Context>,
+    request: ClockRequest,
+) -> (ClockRequest, ClockResponse) {
     let Some(peer) = ctx.peer(request.node) else {
         return (request, ClockResponse::Failed);
     };
@@ -105,8 +127,8 @@ async fn read_peer_clock(ctx: &Context, request: ClockRequest) -> (ClockRequest,
 }
 
 /// Publishes the agreed time and logs clock skew.
-struct Monitor<'a, F> {
-    ctx: &'a Context,
+struct Monitor {
+    ctx: Arc<Context>,
     survey: ClockSamples,
     judge: OffsetTracker,
     began: Instant,
@@ -114,19 +136,19 @@ struct Monitor<'a, F> {
     undecided: BTreeSet<NodeId>,
     /// This node's clock was wrong at the previous poll.
     was_wrong: bool,
-    yield_leadership: F,
+    stays_wrong: Arc<AtomicBool>,
 }
 
-impl<'a, F: FnMut()> Monitor<'a, F> {
-    fn new(ctx: &'a Context, yield_leadership: F) -> Self {
+impl Monitor {
+    fn new(ctx: Arc<Context>, stays_wrong: Arc<AtomicBool>) -> Self {
         Monitor {
-            ctx,
             survey: ClockSamples::default(),
             judge: OffsetTracker::new(ctx.nodes().len() == 1),
             began: Instant::now(),
             undecided: BTreeSet::new(),
             was_wrong: false,
-            yield_leadership,
+            stays_wrong,
+            ctx,
         }
     }
 
@@ -178,11 +200,11 @@ impl<'a, F: FnMut()> Monitor<'a, F> {
     /// Gives up leadership if this node's clock was wrong at two consecutive polls. A brief error needs no
     /// transfer, because a wrong clock is never used for timestamps.
     fn yield_leadership(&mut self) {
-        let ctx = self.ctx;
+        let ctx = &self.ctx;
         let is_wrong = self.is_decided() && ctx.clocks.is_wrong(ctx.node());
         let was_wrong = std::mem::replace(&mut self.was_wrong, is_wrong);
         if is_wrong && was_wrong {
-            (self.yield_leadership)();
+            self.stays_wrong.store(true, Ordering::Relaxed);
         }
     }
 }

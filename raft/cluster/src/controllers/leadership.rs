@@ -12,6 +12,9 @@ use futures_util::StreamExt;
 use futures_util::stream;
 use tokio::time::Instant;
 
+use super::runner::Controller;
+use super::runner::Next;
+use crate::api::ReadError;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::groups::group::Group;
@@ -32,35 +35,56 @@ const TRANSFERS_MAX: usize = 16;
 /// replace it sooner, without involving its disk or openraft.
 const REPLACED_WITHIN: Duration = Duration::from_secs(3);
 
-/// Runs until the node stops. `clock_stays_wrong` is set once this node's clock has been wrong for some seconds.
-pub(crate) async fn run(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>) {
-    let ctx = &groups.ctx;
-    let (mut resigned_since, mut draining_since) = (None, None);
-    while !ctx.is_stopping() {
+pub(crate) struct TransferLeadership {
+    groups: Arc<Groups>,
+    /// Set once this node's clock has been wrong for some seconds.
+    clock_stays_wrong: Arc<AtomicBool>,
+    resigned_since: Option<Instant>,
+    draining_since: Option<Instant>,
+}
+
+impl TransferLeadership {
+    pub(crate) fn new(groups: Arc<Groups>, clock_stays_wrong: Arc<AtomicBool>) -> Self {
+        TransferLeadership {
+            groups,
+            clock_stays_wrong,
+            resigned_since: None,
+            draining_since: None,
+        }
+    }
+}
+
+impl Controller for TransferLeadership {
+    const NAME: &'static str = "leadership-transfer";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let ctx = &self.groups.ctx;
         let handicap = standings::handicap(ctx, ctx.node());
-        clock_stays_wrong.fetch_and(ctx.clocks.is_wrong(ctx.node()), Ordering::Relaxed);
-        resigned_since = ctx
+        self.clock_stays_wrong
+            .fetch_and(ctx.clocks.is_wrong(ctx.node()), Ordering::Relaxed);
+        self.resigned_since = ctx
             .has_resigned(ctx.node())
-            .then(|| resigned_since.unwrap_or_else(Instant::now));
-        draining_since =
-            (handicap == Penalty::Draining).then(|| draining_since.unwrap_or_else(Instant::now));
+            .then(|| self.resigned_since.unwrap_or_else(Instant::now));
+        self.draining_since = (handicap == Penalty::Draining)
+            .then(|| self.draining_since.unwrap_or_else(Instant::now));
         let is_due = match handicap {
             Penalty::None => may_be_far(ctx),
-            Penalty::WrongClock => clock_stays_wrong.load(Ordering::Relaxed),
-            Penalty::Slow => resigned_since.is_none_or(|it| it.elapsed() >= REPLACED_WITHIN),
+            Penalty::WrongClock => self.clock_stays_wrong.load(Ordering::Relaxed),
+            Penalty::Slow => self
+                .resigned_since
+                .is_none_or(|it| it.elapsed() >= REPLACED_WITHIN),
             Penalty::OneWayLink | Penalty::LowDiskSpace => true,
             // At shutdown, `Node::drain` transfers leadership under its own deadline.
             Penalty::Draining if ctx.is_draining() => false,
             // The sockets close first.
-            Penalty::Draining => {
-                draining_since.is_some_and(|it| it.elapsed() >= ctx.options.moves.drain_time)
-            }
+            Penalty::Draining => self
+                .draining_since
+                .is_some_and(|it| it.elapsed() >= ctx.options.moves.drain_time),
         };
         if is_due {
-            transfer_all(&groups, handicap).await;
+            transfer_all(&self.groups, handicap).await;
         }
-        let interval = if is_due { SCAN_INTERVAL } else { PING_EVERY };
-        tokio::time::sleep_until(ctx.next_beat(interval)).await;
+        Ok(Next::Beat(if is_due { SCAN_INTERVAL } else { PING_EVERY }))
     }
 }
 

@@ -14,6 +14,9 @@ use accord_transport::PING_EVERY;
 use accord_transport::View;
 use tokio::time::Instant;
 
+use super::runner::Controller;
+use super::runner::Next;
+use crate::api::ReadError;
 use crate::context::Context;
 
 const CHECK_INTERVAL: Duration = PING_EVERY.saturating_mul(5);
@@ -21,21 +24,36 @@ const CHECK_INTERVAL: Duration = PING_EVERY.saturating_mul(5);
 /// reports the new connection a little later.
 const ONE_WAY_GRACE: Duration = Duration::from_secs(3);
 
-/// Runs until the node stops.
-pub(crate) async fn run(ctx: Arc<Context>) {
-    let mut since: BTreeMap<NodeId, Instant> = BTreeMap::new();
-    while !ctx.is_stopping() {
-        let now = Instant::now();
-        let found = half_linked(&ctx);
-        since.retain(|node, _| found.contains(node));
+pub(crate) struct OneWayLinks {
+    ctx: Arc<Context>,
+    /// The time since which each node has had a one-way link.
+    since: BTreeMap<NodeId, Instant>,
+}
+
+impl OneWayLinks {
+    pub(crate) fn new(ctx: Arc<Context>) -> Self {
+        OneWayLinks {
+            ctx,
+            since: BTreeMap::new(),
+        }
+    }
+}
+
+impl Controller for OneWayLinks {
+    const NAME: &'static str = "one-way-links";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (now, found) = (Instant::now(), half_linked(&self.ctx));
+        self.since.retain(|node, _| found.contains(node));
         for node in found {
-            since.entry(node).or_insert(now);
+            self.since.entry(node).or_insert(now);
         }
         let lasts = |since: Instant| now.saturating_duration_since(since) >= ONE_WAY_GRACE;
-        let lasting = since.iter().filter(|(_, since)| lasts(**since));
-        ctx.half_linked
+        let lasting = self.since.iter().filter(|(_, since)| lasts(**since));
+        self.ctx
+            .half_linked
             .set(lasting.map(|(node, _)| *node).collect());
-        tokio::time::sleep_until(ctx.next_beat(CHECK_INTERVAL)).await;
+        Ok(Next::Beat(CHECK_INTERVAL))
     }
 }
 

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::directory::PLACEMENT_LEVEL;
-use accord_runtime::pause;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use bytes::Bytes;
 
+use super::runner::Controller;
+use super::runner::Next;
+use crate::api::ReadError;
 use crate::groups::Groups;
 use crate::rpc::Request;
 use crate::rpc::format::Empty;
@@ -42,12 +44,15 @@ pub(crate) async fn serve(
     stored.await.map_err(Rejection::of)?
 }
 
-/// Sends each peer the records that it lacks, one at a time, until this node stops.
-pub(crate) async fn run(witness: Arc<Witness>) {
-    let (ctx, repairs) = (&witness.ctx, &witness.repairs);
-    let mut stopping = ctx.stopping.subscribe();
-    while !ctx.is_stopping() {
-        let mut must_retry = false;
+/// Sends each peer the records that it lacks, one at a time.
+pub(crate) struct SpreadRepairs(pub(crate) Arc<Witness>);
+
+impl Controller for SpreadRepairs {
+    const NAME: &'static str = "repairs";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (ctx, repairs) = (&self.0.ctx, &self.0.repairs);
+        let mut next = Next::Event;
         for node in ctx.roster.view().nodes.keys().copied() {
             while let Some((id, record)) = repairs.missing_on(node) {
                 let is_stored = match ctx.peer(node) {
@@ -57,17 +62,16 @@ pub(crate) async fn run(witness: Arc<Witness>) {
                     None => false,
                 };
                 if !is_stored {
-                    must_retry = true;
+                    next = Next::after(RETRY_PAUSE);
                     break;
                 }
                 repairs.mark_held(node, id);
             }
         }
-        tokio::select! {
-            biased;
-            _ = stopping.wait_for(|stopping| *stopping) => {}
-            () = witness.repairs_changed.notified() => {}
-            () = pause(RETRY_PAUSE), if must_retry => {}
-        }
+        Ok(next)
+    }
+
+    async fn event(&mut self) {
+        self.0.repairs_changed.notified().await;
     }
 }

@@ -1,4 +1,4 @@
-//! The task that follows the directory's roster, creates it, and announces this node's addresses.
+//! Follows the directory's roster, creates it, and announces this node's addresses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,69 +7,93 @@ use accord_machine::directory;
 use accord_machine::directory::Addresses;
 use accord_machine::directory::MEMBERSHIP_LEVEL;
 use accord_machine::directory::Reconcile;
-use accord_runtime::pause;
+use accord_machine::directory::roster::Roster;
+use tokio::sync::watch;
 
+use super::directory::DirectoryWatch;
+use super::directory::Watched;
+use super::runner::Controller;
+use super::runner::Next;
 use crate::api::NodeRecord;
+use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
-use crate::groups::Groups;
-use crate::groups::group::Replica;
+use crate::controllers::runner::changed;
 
-/// The minimum interval between two reads of the roster. The directory can apply thousands of entries a second.
-const READ_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before a proposal is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-
-/// Runs until the node stops.
-pub(crate) async fn run(groups: Arc<Groups>) {
-    let work = async {
-        let directory = groups.opened_directory().await;
-        tokio::join!(
-            follow(&groups.ctx, &directory),
-            announce(&groups, &directory)
-        );
-    };
-    groups.ctx.until_stopping(work).await;
-}
 
 /// Returns the step that creates the roster from this node's configuration.
 pub(crate) fn create_roster(ctx: &Context) -> Reconcile {
     Reconcile::CreateRoster(ctx.options.nodes.iter().map(addresses).collect())
 }
 
-async fn follow(ctx: &Context, directory: &Replica) {
-    let mut progress = directory.consensus.progress();
-    let mut must_warn = ctx.options.nodes.len() == 1;
-    loop {
+pub(crate) struct FollowRoster {
+    directory: Watched,
+    /// A change of era resets the view, without a change in the directory.
+    views: watch::Receiver<Arc<Roster>>,
+    must_warn: bool,
+}
+
+impl FollowRoster {
+    pub(crate) async fn start(directory: DirectoryWatch) -> Self {
+        let directory = directory.of(|it| it.roster).await;
+        let ctx = &directory.groups.ctx;
+        FollowRoster {
+            views: ctx.roster.changes(),
+            must_warn: ctx.options.nodes.len() == 1,
+            directory,
+        }
+    }
+}
+
+impl Controller for FollowRoster {
+    const NAME: &'static str = "roster";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let ctx = &self.directory.groups.ctx;
         ctx.roster.refresh();
-        if must_warn && ctx.nodes().len() > 1 {
-            must_warn = false;
+        if self.must_warn && ctx.nodes().len() > 1 {
+            self.must_warn = false;
             tracing::warn!(
                 "this node's file lists no other node. Add a [[node]] section for one, so that this node finds \
                  its cluster after the loss of its disk"
             );
         }
-        pause(READ_INTERVAL).await;
-        if progress.changed().await.is_err() {
-            return;
+        Ok(Next::Event)
+    }
+
+    async fn event(&mut self) {
+        tokio::select! {
+            biased;
+            () = self.directory.changed() => {}
+            () = changed(&mut self.views) => {}
         }
     }
 }
 
-/// Returns once the roster has this node's addresses. It does so once per process, so that two processes with one id
+/// Ends once the roster has this node's addresses. It does so once per process, so that two processes with one id
 /// cannot take turns.
-async fn announce(groups: &Groups, directory: &Replica) {
-    let ctx = &groups.ctx;
-    let own = ctx.options.nodes.iter().find(|it| it.node == ctx.node());
-    let Some(own) = own.map(addresses) else {
-        return;
-    };
-    let mut progress = directory.consensus.progress();
-    while !directory::level(&directory.rows).is_ok_and(|level| level >= MEMBERSHIP_LEVEL) {
-        if progress.changed().await.is_err() {
-            return;
-        }
+pub(crate) struct Announce(Watched);
+
+impl Announce {
+    pub(crate) async fn start(directory: DirectoryWatch) -> Self {
+        Announce(directory.of(|it| it.level).await)
     }
-    loop {
+}
+
+impl Controller for Announce {
+    const NAME: &'static str = "addresses";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (groups, ctx) = (&self.0.groups, &self.0.groups.ctx);
+        let own = ctx.options.nodes.iter().find(|it| it.node == ctx.node());
+        let Some(own) = own.map(addresses) else {
+            return Ok(Next::Never);
+        };
+        if directory::level(&self.0.replica.rows).map_err(storage_error)? < MEMBERSHIP_LEVEL {
+            return Ok(Next::Event);
+        }
         if groups.directory().is_caught_up().await.is_ok() {
             ctx.roster.refresh();
             let step = match ctx.roster.roster() {
@@ -81,14 +105,18 @@ async fn announce(groups: &Groups, directory: &Replica) {
                             peer = own.peer,
                             "announcing this node's new addresses"
                         );
-                        Reconcile::SetAddresses(own.clone())
+                        Reconcile::SetAddresses(own)
                     }
-                    Some(_) | None => return,
+                    Some(_) | None => return Ok(Next::Never),
                 },
             };
             groups.reconcile(&[step]).await;
         }
-        pause(RETRY_DELAY).await;
+        Ok(Next::after(RETRY_DELAY))
+    }
+
+    async fn event(&mut self) {
+        self.0.changed().await;
     }
 }
 

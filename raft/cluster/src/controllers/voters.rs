@@ -10,19 +10,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_consensus::LeaderChanges;
 use accord_consensus::Membership;
 use accord_consensus::quorum;
 use accord_machine::DIRECTORY;
 use accord_machine::directory;
 use accord_machine::directory::Reconcile;
 use accord_machine::directory::roster::NodeState;
-use accord_runtime::pause;
+use accord_machine::directory::roster::Roster;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::runner::Controller;
+use super::runner::Next;
+use crate::api::ReadError;
+use crate::api::storage_error;
 use crate::context::Context;
 use crate::controllers::leadership;
+use crate::controllers::runner::changed;
 use crate::groups::Groups;
 use crate::groups::group::Replica;
 
@@ -44,37 +51,54 @@ struct Goal {
     is_settled: bool,
 }
 
-/// Runs until the node stops.
-pub(crate) async fn run(groups: Arc<Groups>) {
-    let ctx = &groups.ctx;
-    let work = async {
+pub(crate) struct DirectoryVoters {
+    groups: Arc<Groups>,
+    directory: Arc<Replica>,
+    rosters: watch::Receiver<Arc<Roster>>,
+    leaders: LeaderChanges,
+}
+
+impl DirectoryVoters {
+    pub(crate) async fn start(groups: Arc<Groups>) -> Self {
         let directory = groups.opened_directory().await;
-        let (mut rosters, mut leaders) =
-            (ctx.roster.changes(), directory.consensus.leader_changes());
-        loop {
-            let leads =
-                directory.consensus.leadership().is_this_node() && ctx.roster.roster().is_some();
-            let membership = directory.consensus.membership();
-            let goal = leads
-                .then(|| goal(ctx, &directory, &membership).ok())
-                .flatten();
-            if goal.as_ref().is_some_and(|goal| goal.has_work(&membership)) {
-                match timeout(ATTEMPT_MAX, attempt(&groups, &directory)).await {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => {
-                        tracing::debug!(%error, "the directory's voters did not change")
-                    }
-                    Err(_) => tracing::debug!("a change of the directory's voters timed out"),
-                }
-            }
-            tokio::select! {
-                _ = rosters.changed() => {}
-                true = leaders.changed() => {}
-                () = pause(CHECK_INTERVAL), if goal.is_some_and(|goal| !goal.is_settled) => {}
+        DirectoryVoters {
+            rosters: groups.ctx.roster.changes(),
+            leaders: directory.consensus.leader_changes(),
+            groups,
+            directory,
+        }
+    }
+}
+
+impl Controller for DirectoryVoters {
+    const NAME: &'static str = "directory-voters";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (ctx, directory) = (&self.groups.ctx, &self.directory);
+        if !directory.consensus.leadership().is_this_node() || ctx.roster.roster().is_none() {
+            return Ok(Next::Event);
+        }
+        let membership = directory.consensus.membership();
+        let goal = goal(ctx, directory, &membership).map_err(storage_error)?;
+        if goal.has_work(&membership) {
+            match timeout(ATTEMPT_MAX, attempt(&self.groups, directory)).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::debug!(%error, "the directory's voters did not change"),
+                Err(_) => tracing::debug!("a change of the directory's voters timed out"),
             }
         }
-    };
-    ctx.until_stopping(work).await;
+        Ok(match goal.is_settled {
+            true => Next::Event,
+            false => Next::after(CHECK_INTERVAL),
+        })
+    }
+
+    async fn event(&mut self) {
+        tokio::select! {
+            () = changed(&mut self.rosters) => {}
+            true = self.leaders.changed() => {}
+        }
+    }
 }
 
 impl Goal {

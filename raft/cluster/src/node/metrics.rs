@@ -237,6 +237,7 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         values,
         by_node: by_node(ctx, open),
         peer_refused: refused.collect(),
+        controllers: services.runner.stats(),
         clock_offsets: ctx.clocks.skews(),
         fsync_seconds: histogram(&store.fsync_latency),
     }

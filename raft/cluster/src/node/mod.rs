@@ -4,6 +4,7 @@ mod agenda;
 mod backup;
 pub(crate) mod change;
 mod cluster;
+mod controllers;
 mod create;
 mod ephemeral;
 mod execute;

@@ -11,6 +11,7 @@ use crate::controllers::backup::holder::Holder;
 use crate::controllers::erasure::Erasure;
 use crate::controllers::hibernation::Hibernation;
 use crate::controllers::moves::Moves;
+use crate::controllers::runner::Runner;
 use crate::groups::Groups;
 use crate::groups::group::sequence::Sequences;
 use crate::groups::recovery::survivors::choice::Choices;
@@ -22,6 +23,7 @@ use crate::witness::Witness;
 
 pub(crate) struct Services {
     pub(crate) ctx: Arc<Context>,
+    pub(crate) runner: Runner,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) witness: Arc<Witness>,
     pub(crate) groups: Arc<Groups>,
@@ -44,6 +46,7 @@ impl Services {
         let timers = Arc::new(Timers::new(executor));
         let groups = Groups::new(&ctx, &recovery, &witness, &timers, sequences);
         Arc::new(Services {
+            runner: Runner::new(&ctx),
             hibernation: Hibernation::new(&groups, &recovery),
             erasure: Erasure::new(&groups, &recovery, &witness),
             moves: Moves::new(&groups),

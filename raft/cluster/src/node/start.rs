@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering;
 
 use accord_consensus::GroupRows;
 use accord_machine as machine;
@@ -22,7 +20,6 @@ use super::Inner;
 use super::Node;
 use super::POLL_INTERVAL;
 use super::health;
-use super::links;
 use super::peers::PeerService;
 use super::reads::HeadsSeen;
 use super::state_hash::StateHashes;
@@ -35,13 +32,6 @@ use crate::api::StartError;
 use crate::api::storage_error;
 use crate::context::Context;
 use crate::controllers;
-use crate::controllers::agenda;
-use crate::controllers::deletion;
-use crate::controllers::hibernation;
-use crate::controllers::leadership;
-use crate::controllers::one_way;
-use crate::controllers::retention;
-use crate::controllers::vitals;
 use crate::groups::group::sequence::Sequences;
 use crate::health::recovery::Recovery;
 use crate::node::services::Services;
@@ -104,52 +94,22 @@ impl Node {
 
 /// Spawns the background tasks.
 fn begin(services: &Arc<Services>) {
-    let (ctx, groups) = (&services.ctx, || Arc::clone(&services.groups));
-    let (recovery, witness) = (&services.recovery, || Arc::clone(&services.witness));
+    let recovery = &services.recovery;
     if recovery.is_complete() {
         let opening = open_directory(Arc::clone(services));
         tokio::spawn(vital::task("directory", opening));
     } else {
         let recovering = controllers::recovery::run(
-            groups(),
+            Arc::clone(&services.groups),
             Arc::clone(recovery),
-            witness(),
+            Arc::clone(&services.witness),
             Arc::clone(&services.old_stores),
         );
         tokio::spawn(vital::task("recovery", recovering));
     }
     let introducing = introduce_nodes(Arc::clone(services));
     tokio::spawn(vital::task("introduction", introducing));
-    ctx.lifelong("witness", controllers::witness::run(witness(), groups()));
-    ctx.lifelong("repairs", controllers::repairs::run(witness()));
-    let (peers, hibernation) = (Arc::clone(services), Arc::clone(&services.hibernation));
-    let came_back = move |node| links::on_peer_up(&peers, node);
-    let returned = move |node| hibernation.returned(node);
-    ctx.lifelong(
-        "disk-space",
-        controllers::disk_space::run(groups(), came_back, returned),
-    );
-    let clock_stays_wrong = Arc::new(AtomicBool::new(false));
-    let transferring = leadership::run(groups(), Arc::clone(&clock_stays_wrong));
-    ctx.lifelong("leadership-transfer", transferring);
-    let give_up = move || clock_stays_wrong.store(true, Ordering::Relaxed);
-    ctx.lifelong("clocks", controllers::clocks::run(Arc::clone(ctx), give_up));
-    ctx.lifelong("one-way-links", one_way::run(Arc::clone(ctx)));
-    let monitoring = vitals::monitor::run(
-        groups(),
-        Arc::clone(recovery),
-        Arc::clone(&services.hibernation),
-    );
-    ctx.lifelong("vitals", monitoring);
-    let hibernation = Arc::clone(&services.hibernation);
-    ctx.lifelong("hibernation", hibernation::sweep::run(hibernation));
-    ctx.lifelong("agenda", agenda::run::run(groups()));
-    services.erasure.begin();
-    ctx.lifelong("deletion", deletion::run(groups()));
-    ctx.lifelong("retention", retention::run(groups()));
-    ctx.lifelong("roster", controllers::roster::run(groups()));
-    ctx.lifelong("directory-voters", controllers::voters::run(groups()));
-    ctx.lifelong("moves", Arc::clone(&services.moves).run());
+    super::controllers::spawn_all(services);
 }
 
 /// Rejects a configuration whose nodes differ from those in the stored directory, before any write. With a roster,

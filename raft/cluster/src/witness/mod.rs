@@ -108,9 +108,9 @@ struct PeerInfo {
 
 /// The conditions that replicas wait for before they open.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OpenConditions {
+struct OpenConditions {
     /// The peers have validated this node's disk, or the wait has timed out.
-    pub(crate) has_waited: bool,
+    has_waited: bool,
     /// The number of running searches for diverged histories. An open replica could overwrite the diverged entries.
     comparisons: usize,
 }
@@ -164,12 +164,12 @@ pub(crate) struct Witness {
     seen: Mutex<BTreeMap<NodeId, DiskRecord>>,
     replaced: Mutex<Vec<NodeId>>,
     met: watch::Sender<BTreeMap<NodeId, PeerInfo>>,
-    pub(crate) gate: watch::Sender<OpenConditions>,
+    gate: watch::Sender<OpenConditions>,
     /// Held while a peer's disk is validated and recorded, including the fsync. If two copies of a disk
     /// connect at once, only one is admitted.
     validation_lock: Mutex<()>,
     /// This node has learned of a node restart that its peers may not know about.
-    pub(crate) has_news: AtomicBool,
+    has_news: AtomicBool,
     /// The incarnation of each node for which a search for diverged histories has started in this process.
     compared: Mutex<BTreeMap<NodeId, u64>>,
     /// This node is exiting because its disk must not be used.
@@ -452,6 +452,17 @@ impl Witness {
         };
         drop(met);
         self.stop_if_at_fault(judged)
+    }
+
+    /// Lets replicas open without the introductions of the peers that have not connected.
+    pub(crate) fn stop_waiting_for_introductions(&self) {
+        self.gate
+            .send_if_modified(|gate| !std::mem::replace(&mut gate.has_waited, true));
+    }
+
+    /// Whether there are marks to relay since the last call.
+    pub(crate) fn take_news(&self) -> bool {
+        self.has_news.swap(false, Ordering::Relaxed)
     }
 
     /// Accepts a peer's introduction, and returns this node's. May block on an fsync.

@@ -1,18 +1,23 @@
-//! The task that tracks due times on this node and spawns a task for each due group.
+//! Tracks due times on this node, and spawns a task for each due group.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use accord_storage::GroupId;
 use accord_transport::PING_EVERY;
+use futures_util::FutureExt;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::process;
 use super::timetable::ProcessResult;
 use super::timetable::Timetable;
+use crate::api::ReadError;
 use crate::context::Context;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
 use crate::groups::timers::Notification;
 
@@ -24,18 +29,30 @@ const PAGE_ROWS: usize = 1_024;
 /// The maximum sleep. The wall clock may jump, and the next part of the index must be read in time.
 const SLEEP_MAX: Duration = PING_EVERY.saturating_mul(3);
 
-/// Runs until the node stops.
-pub(crate) async fn run(groups: Arc<Groups>) {
-    let (ctx, timers) = (&groups.ctx, &groups.timers);
-    let mut stopping = ctx.stopping.subscribe();
-    tokio::select! {
-        _ = stopping.wait_for(|stopping| *stopping) => return,
+pub(crate) struct Agenda {
+    groups: Arc<Groups>,
+    table: Timetable,
+    in_flight: FuturesUnordered<BoxFuture<'static, (GroupId, ProcessResult)>>,
+}
+
+impl Agenda {
+    pub(crate) async fn start(groups: Arc<Groups>) -> Self {
         // Without a majority, due work would fail and only raise terms.
-        () = groups.wait_until_resumed() => {}
+        groups.wait_until_resumed().await;
+        Agenda {
+            groups,
+            table: Timetable::default(),
+            in_flight: FuturesUnordered::new(),
+        }
     }
-    let mut table = Timetable::default();
-    let mut in_flight = FuturesUnordered::new();
-    loop {
+}
+
+impl Controller for Agenda {
+    const NAME: &'static str = "agenda";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (ctx, timers) = (&self.groups.ctx, &self.groups.timers);
+        let (table, in_flight) = (&mut self.table, &mut self.in_flight);
         let news = timers.take_notifications();
         let now_ms = ctx.clocks.now_ms();
         table.set_time(now_ms);
@@ -46,44 +63,44 @@ pub(crate) async fn run(groups: Arc<Groups>) {
                 Notification::JobDropped => table.job_dropped(group, now_ms),
             }
         }
-        let read_all = read_index_page(ctx, &mut table, now_ms).await;
+        let read_all = read_index_page(ctx, table, now_ms).await;
         // A draining node starts no new work, which would interfere with the nodes that take over.
         while !ctx.is_draining()
             && in_flight.len() < CONCURRENCY_MAX
             && let Some((group, is_late)) = table.take(now_ms)
         {
-            in_flight.push(spawn_processing(&groups, group, is_late));
+            in_flight.push(spawn_processing(Arc::clone(&self.groups), group, is_late).boxed());
         }
         let is_full = in_flight.len() >= CONCURRENCY_MAX || ctx.is_draining();
         let latest = ctx.next_beat(SLEEP_MAX);
-        let next = match table.next_ms() {
+        Ok(Next::At(match table.next_ms() {
             _ if !read_all => Instant::now(),
             Some(next_ms) if !is_full => {
                 let remaining = Duration::from_millis(next_ms.saturating_sub(now_ms));
                 (Instant::now() + remaining).min(latest)
             }
             _ => latest,
-        };
+        }))
+    }
+
+    async fn event(&mut self) {
         tokio::select! {
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-            Some((group, what)) = in_flight.next(), if !in_flight.is_empty() => {
-                let now_ms = ctx.clocks.now_ms();
-                table.set_time(now_ms);
-                table.finish_processing(group, what, now_ms);
+            Some((group, what)) = self.in_flight.next() => {
+                let now_ms = self.groups.ctx.clocks.now_ms();
+                self.table.set_time(now_ms);
+                self.table.finish_processing(group, what, now_ms);
             }
-            () = timers.arrived() => {}
-            () = tokio::time::sleep_until(next) => {}
+            () = self.groups.timers.arrived() => {}
         }
     }
 }
 
 /// Processes a group in its own task, so that waiting for its leader does not block other groups.
 async fn spawn_processing(
-    groups: &Arc<Groups>,
+    groups: Arc<Groups>,
     group: GroupId,
     is_late: bool,
 ) -> (GroupId, ProcessResult) {
-    let groups = Arc::clone(groups);
     let attending = tokio::spawn(async move { process::process(&groups, group, is_late).await });
     (group, attending.await.unwrap_or(ProcessResult::Failed))
 }

@@ -1,12 +1,14 @@
 //! Destroys the local data of deleted channels, once their groups have stopped.
 
-use crate::context::stored_number;
+use std::sync::Arc;
+
 use accord_machine::directory::deletion;
 use accord_machine::directory::deletion::Deletion;
 use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
 use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::RETRY_DELAY;
@@ -15,6 +17,10 @@ use super::persist;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
+use crate::context::stored_number;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
+use crate::controllers::runner::changed;
 use crate::groups::Groups;
 
 /// The number of deletions whose data this node has destroyed.
@@ -22,17 +28,31 @@ const DESTROYED_FACT: &str = "deletions destroyed";
 /// The maximum number of groups that are destroyed at once. They share an fsync.
 const PAGE_GROUPS: u64 = 256;
 
-pub(super) async fn run(groups: &Groups) -> Result<(), ReadError> {
-    let ctx = &groups.ctx;
-    let mut stopped = groups.deletions_stopped.subscribe();
-    let mut done = destroyed(ctx)?;
-    loop {
-        let waited = stopped
-            .wait_for(|stopped| *stopped > done)
-            .await
-            .map(|it| *it);
-        let last = waited.map_err(|_| ReadError::Stopping)?;
-        let last = last.min(done + PAGE_GROUPS);
+pub(crate) struct DestroyDeleted {
+    groups: Arc<Groups>,
+    stopped: watch::Receiver<u64>,
+}
+
+impl DestroyDeleted {
+    pub(crate) async fn start(groups: Arc<Groups>) -> Self {
+        groups.opened_directory().await;
+        DestroyDeleted {
+            stopped: groups.deletions_stopped.subscribe(),
+            groups,
+        }
+    }
+}
+
+impl Controller for DestroyDeleted {
+    const NAME: &'static str = "deletion-destroy";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let ctx = &self.groups.ctx;
+        let done = destroyed(ctx)?;
+        let last = (*self.stopped.borrow_and_update()).min(done + PAGE_GROUPS);
+        if last <= done {
+            return Ok(Next::Event);
+        }
         let (began, mut page) = (Instant::now(), Vec::new());
         for number in done + 1..=last {
             let found = deletion::at(&ctx.directory_rows(), number).map_err(storage_error)?;
@@ -40,11 +60,15 @@ pub(super) async fn run(groups: &Groups) -> Result<(), ReadError> {
                 page.push(GroupId(group));
             }
         }
-        destroy(groups, page).await?;
+        destroy(&self.groups, page).await?;
         persist(ctx, DESTROYED_FACT, last).await?;
-        done = last;
         // A large deletion leaves half of the time to clients.
         pause(began.elapsed().min(RETRY_DELAY)).await;
+        Ok(Next::Now)
+    }
+
+    async fn event(&mut self) {
+        changed(&mut self.stopped).await;
     }
 }
 

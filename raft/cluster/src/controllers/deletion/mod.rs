@@ -15,49 +15,20 @@
 //!   rows. The replica therefore stays closed after a restart.
 
 pub(crate) mod confirm;
-mod destroy;
-mod purge;
-mod stop;
+pub(crate) mod destroy;
+pub(crate) mod purge;
+pub(crate) mod stop;
 
-use std::sync::Arc;
 use std::time::Duration;
-
-use accord_runtime::pause;
 
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
-use crate::groups::Groups;
 
 pub(crate) use destroy::pending;
 
 /// The delay before a failed or blocked step is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The delay after a storage error, which is logged each time.
-const ERROR_DELAY: Duration = Duration::from_secs(10);
-
-/// Runs until the node stops.
-pub(crate) async fn run(groups: Arc<Groups>) {
-    let steps = async {
-        let directory = groups.opened_directory().await;
-        tokio::join!(
-            persevere(|| stop::run(&groups, &directory)),
-            persevere(|| destroy::run(&groups)),
-            persevere(|| purge::run(&groups, &directory)),
-        )
-    };
-    groups.ctx.until_stopping(steps).await;
-}
-
-/// Restarts a step whenever it fails. Each step returns only with an error.
-async fn persevere<F: Future<Output = Result<(), ReadError>>>(step: impl Fn() -> F) {
-    while let Err(error) = step().await {
-        if error != ReadError::Stopping {
-            tracing::error!(%error, "a deletion could not continue");
-        }
-        pause(ERROR_DELAY).await;
-    }
-}
 
 /// Stores a number as a fact. The fsync also covers every earlier write to the store.
 async fn persist(ctx: &Context, name: &'static str, number: u64) -> Result<(), ReadError> {

@@ -4,27 +4,46 @@
 use accord_machine::ToCommand;
 use accord_machine::directory::Purge;
 use accord_machine::directory::deletion;
-use accord_runtime::pause;
 
 use super::RETRY_DELAY;
 use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::controllers::directory::DirectoryWatch;
+use crate::controllers::directory::Watched;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
-use crate::groups::group::Replica;
 use crate::groups::group::outbox::CommandOutcome;
 
-pub(super) async fn run(groups: &Groups, directory: &Replica) -> Result<(), ReadError> {
-    let mut stopped = groups.deletions_stopped.subscribe();
-    loop {
-        while let Some(object) = deletion::unpurged(&directory.rows).map_err(storage_error)? {
-            let leads = directory.consensus.leadership().is_this_node();
-            if !leads || !propose(groups, Purge { object }).await {
-                pause(RETRY_DELAY).await;
-            }
-        }
+pub(crate) struct PurgeRows(Watched);
+
+impl PurgeRows {
+    pub(crate) async fn start(directory: DirectoryWatch) -> Self {
         // Every purge begins with an entry in the log of deletions.
-        stopped.changed().await.map_err(|_| ReadError::Stopping)?;
+        PurgeRows(directory.of(|it| it.deletions).await)
+    }
+}
+
+impl Controller for PurgeRows {
+    const NAME: &'static str = "deletion-purge";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let directory = &self.0.replica;
+        let Some(object) = deletion::unpurged(&directory.rows).map_err(storage_error)? else {
+            return Ok(Next::Event);
+        };
+        let leads = directory.consensus.leadership().is_this_node();
+        Ok(
+            match leads && propose(&self.0.groups, Purge { object }).await {
+                true => Next::Now,
+                false => Next::after(RETRY_DELAY),
+            },
+        )
+    }
+
+    async fn event(&mut self) {
+        self.0.changed().await;
     }
 }
 

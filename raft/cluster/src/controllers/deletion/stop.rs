@@ -15,8 +15,11 @@ use super::blocking;
 use super::persist;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::controllers::directory::DirectoryWatch;
+use crate::controllers::directory::Watched;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
-use crate::groups::group::Replica;
 
 /// The number of deletions whose groups have stopped. It is written only for its fsync.
 const STOPPED_FACT: &str = "deletions stopped";
@@ -24,11 +27,21 @@ const STOPPED_FACT: &str = "deletions stopped";
 /// cheaper.
 const READ_MAX: u64 = 4_096;
 
-pub(super) async fn run(groups: &Arc<Groups>, directory: &Replica) -> Result<(), ReadError> {
-    let mut progress = directory.consensus.progress();
-    loop {
+pub(crate) struct StopDeleted(Watched);
+
+impl StopDeleted {
+    pub(crate) async fn start(directory: DirectoryWatch) -> Self {
+        StopDeleted(directory.of(|it| it.deletions).await)
+    }
+}
+
+impl Controller for StopDeleted {
+    const NAME: &'static str = "deletion-stop";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let groups = &self.0.groups;
         let stopped = *groups.deletions_stopped.borrow();
-        let count = deletion::count(&directory.rows).map_err(storage_error)?;
+        let count = deletion::count(&self.0.replica.rows).map_err(storage_error)?;
         if count > stopped {
             let all = Arc::clone(groups);
             let ids = blocking(move || deleted(&all, stopped, count).map_err(storage_error));
@@ -37,7 +50,11 @@ pub(super) async fn run(groups: &Arc<Groups>, directory: &Replica) -> Result<(),
             persist(&groups.ctx, STOPPED_FACT, count).await?;
             groups.deletions_stopped.send_replace(count);
         }
-        progress.changed().await.map_err(|_| ReadError::Stopping)?;
+        Ok(Next::Event)
+    }
+
+    async fn event(&mut self) {
+        self.0.changed().await;
     }
 }
 

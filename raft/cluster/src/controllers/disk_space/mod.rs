@@ -1,4 +1,4 @@
-//! The task that reports this node's disk space to its peers.
+//! Reports this node's disk space to its peers.
 
 pub(crate) mod sockets;
 
@@ -9,7 +9,11 @@ use accord_storage::Space;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
 
+use crate::api::ReadError;
 use crate::context::Context;
+use crate::controllers::hibernation::Hibernation;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
 use crate::groups::disk_space::ReportSpace;
 use crate::groups::disk_space::update_exclusion;
@@ -20,19 +24,32 @@ const CHECK_INTERVAL: Duration = PING_EVERY.saturating_mul(2);
 /// The timeout for sending a report.
 const REPORT_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Runs until the node stops.
-///
-/// Calls `came_back` for a peer that participates again, as after a reconnect. Calls `returned` for each node
-/// when this node regains disk space, because it may have missed that node's entries.
-pub(crate) async fn run(
+pub(crate) struct DiskSpace<F> {
     groups: Arc<Groups>,
-    came_back: impl Fn(NodeId) + Send,
-    returned: impl Fn(NodeId) + Send,
-) {
-    let ctx = &groups.ctx;
-    let mut before = Space::Ample;
-    while !ctx.is_stopping() {
+    hibernation: Arc<Hibernation>,
+    came_back: F,
+    before: Space,
+}
+
+impl<F: Fn(NodeId)> DiskSpace<F> {
+    /// `came_back` is called for a peer that participates again, as after a reconnect.
+    pub(crate) fn new(groups: Arc<Groups>, hibernation: Arc<Hibernation>, came_back: F) -> Self {
+        DiskSpace {
+            groups,
+            hibernation,
+            came_back,
+            before: Space::Ample,
+        }
+    }
+}
+
+impl<F: Fn(NodeId) + Send + 'static> Controller for DiskSpace<F> {
+    const NAME: &'static str = "disk-space";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let ctx = &self.groups.ctx;
         let space = ctx.store.space();
+        let before = std::mem::replace(&mut self.before, space);
         if space.min(before) < Space::Ample {
             broadcast(ctx, space);
         }
@@ -40,20 +57,20 @@ pub(crate) async fn run(
         for node in ctx.nodes() {
             // The peer's report may have expired, or the peer may be needed because other nodes are down.
             if update_exclusion(ctx, node) {
-                came_back(node);
+                (self.came_back)(node);
             }
         }
         match (before <= Space::Scarce, space <= Space::Scarce) {
-            (false, true) => sockets::start_feeds(&groups),
+            (false, true) => sockets::start_feeds(&self.groups),
+            // This node may have missed the entries of any peer.
             (true, false) => {
                 for node in ctx.nodes() {
-                    returned(node);
+                    self.hibernation.returned(node);
                 }
             }
             _ => {}
         }
-        before = space;
-        tokio::time::sleep_until(ctx.next_beat(CHECK_INTERVAL)).await;
+        Ok(Next::Beat(CHECK_INTERVAL))
     }
 }
 

@@ -12,6 +12,7 @@ use bincode::Decode;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::CHECK_INTERVAL;
 use super::Erasure;
 use super::wire;
 use super::wire::AskErasure;
@@ -21,6 +22,8 @@ use super::wire::Question;
 use super::wire::Report;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::rpc::Request;
 
 /// The timeout for a peer's response.
@@ -28,9 +31,26 @@ const DEADLINE: Duration = Duration::from_secs(3);
 
 /// Sends this node's report to each peer whenever it has changed. A peer that restarts gets it in response to
 /// its own first report.
-pub(super) async fn run(erasure: Arc<Erasure>) {
-    let mut sent: BTreeMap<NodeId, Report> = BTreeMap::new();
-    loop {
+pub(crate) struct SendReports {
+    erasure: Arc<Erasure>,
+    sent: BTreeMap<NodeId, Report>,
+}
+
+impl SendReports {
+    pub(crate) async fn start(erasure: Arc<Erasure>) -> Self {
+        erasure.wait_for_level().await;
+        SendReports {
+            erasure,
+            sent: BTreeMap::new(),
+        }
+    }
+}
+
+impl Controller for SendReports {
+    const NAME: &'static str = "erasure-reports";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let SendReports { erasure, sent } = self;
         let report = erasure.report();
         let mut peers = erasure.ctx.peers();
         peers.retain(|peer| {
@@ -39,7 +59,7 @@ pub(super) async fn run(erasure: Arc<Erasure>) {
         });
         sent.retain(|node, _| peers.iter().all(|peer| peer.node() != *node));
         sent.extend(erasure.send_reports(&peers).await);
-        erasure.next_check().await;
+        Ok(Next::Beat(CHECK_INTERVAL))
     }
 }
 

@@ -1,13 +1,13 @@
-//! The task that frees disk space without waiting for a round: after a trim, the deletion of a channel, or many
+//! Frees disk space without waiting for a round: after a trim, the deletion of a channel, or many
 //! read marks.
 
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::DIRECTORY;
 use accord_machine::directory::Backups;
 use accord_machine::directory::members;
-use accord_runtime::pause;
 use accord_storage::Floor;
 use accord_storage::GroupId;
 use accord_storage::Space;
@@ -15,12 +15,15 @@ use accord_storage::Store;
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
+use super::CHECK_INTERVAL;
 use super::Erasure;
 use super::blocking;
 use super::marks::MarkLog;
 use super::marks::Observed;
 use super::replica::higher_floor;
 use crate::api::ReadError;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 
 /// The interval between passes. A pass raises the floors that the previous one found, so a follower that is
 /// less than this behind still gets its entries from the log.
@@ -30,43 +33,58 @@ const LOW_SPACE_PAUSE: Duration = Duration::from_secs(10);
 /// The maximum number of floors that are raised concurrently.
 const CONCURRENCY_MAX: usize = 8;
 
-pub(super) async fn run(erasure: Arc<Erasure>) {
-    // The queue shows what an earlier process has left. A failure of the store stops the node.
-    let _ = erasure.on_store(Store::count_erasures).await;
-    // A compaction can take minutes, and must not delay the floors of a busy channel.
-    futures_util::future::join(raise_floors(&erasure), reclaim(&erasure)).await;
+pub(crate) struct RaiseFloors {
+    erasure: Arc<Erasure>,
+    /// The groups to examine in the next pass, and the place up to which the store's list of them has been read.
+    changed: Vec<GroupId>,
+    cursor: u64,
+    /// The floors that the last pass has found.
+    floors: Vec<(GroupId, Floor)>,
+    marks: MarkLog,
+    passed: Instant,
 }
 
-async fn raise_floors(erasure: &Erasure) {
-    let store = &erasure.ctx.store;
-    let mut changed = store.groups_to_erase();
-    let mut cursor = 0;
-    let mut floors = Vec::new();
-    let mut marks = MarkLog::default();
-    let mut passed = Instant::now();
-    loop {
-        if passed.elapsed() >= PASS_INTERVAL || store.space() < Space::Ample {
-            let newer;
-            (newer, cursor) = store.changed_groups(cursor);
-            changed.extend(newer.unwrap_or_else(|| store.groups_to_erase()));
-            if let Some(entry) = observe_directory(erasure).and_then(|now| marks.floor(now)) {
-                floors.push((
-                    DIRECTORY,
-                    Floor {
-                        entry,
-                        ..Floor::default()
-                    },
-                ));
-            }
-            changed.extend(raise(erasure, floors).await);
-            changed.sort_unstable();
-            changed.dedup();
-            floors = find(store, std::mem::take(&mut changed))
-                .await
-                .unwrap_or_default();
-            passed = Instant::now();
+impl RaiseFloors {
+    pub(crate) async fn start(erasure: Arc<Erasure>) -> Self {
+        erasure.wait_for_level().await;
+        // The queue shows what an earlier process has left. A failure of the store stops the node.
+        let _ = erasure.on_store(Store::count_erasures).await;
+        RaiseFloors {
+            changed: erasure.ctx.store.groups_to_erase(),
+            erasure,
+            cursor: 0,
+            floors: Vec::new(),
+            marks: MarkLog::default(),
+            passed: Instant::now(),
         }
-        erasure.next_check().await;
+    }
+}
+
+impl Controller for RaiseFloors {
+    const NAME: &'static str = "floors";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (erasure, store) = (&self.erasure, &self.erasure.ctx.store);
+        if self.passed.elapsed() < PASS_INTERVAL && store.space() == Space::Ample {
+            return Ok(Next::Beat(CHECK_INTERVAL));
+        }
+        let (mut changed, mut floors) = (take(&mut self.changed), take(&mut self.floors));
+        let newer;
+        (newer, self.cursor) = store.changed_groups(self.cursor);
+        changed.extend(newer.unwrap_or_else(|| store.groups_to_erase()));
+        if let Some(entry) = observe_directory(erasure).and_then(|now| self.marks.floor(now)) {
+            let floor = Floor {
+                entry,
+                ..Floor::default()
+            };
+            floors.push((DIRECTORY, floor));
+        }
+        changed.extend(raise(erasure, floors).await);
+        changed.sort_unstable();
+        changed.dedup();
+        self.floors = find(store, changed).await?;
+        self.passed = Instant::now();
+        Ok(Next::Beat(CHECK_INTERVAL))
     }
 }
 
@@ -80,16 +98,29 @@ fn observe_directory(erasure: &Erasure) -> Option<Observed> {
     })
 }
 
-async fn reclaim(erasure: &Erasure) {
-    let store = &erasure.ctx.store;
-    loop {
+/// Compacts the files below the floors. That can take minutes, so it must not delay [`RaiseFloors`].
+pub(crate) struct Reclaim(Arc<Erasure>);
+
+impl Reclaim {
+    pub(crate) async fn start(erasure: Arc<Erasure>) -> Self {
+        erasure.wait_for_level().await;
+        Reclaim(erasure)
+    }
+}
+
+impl Controller for Reclaim {
+    const NAME: &'static str = "reclaim";
+    const BACKOFF_MIN: Duration = LOW_SPACE_PAUSE;
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let store = &self.0.ctx.store;
         if store.can_reclaim() {
-            let result = erasure.on_store(Store::reclaim).await;
-            if result.is_err() || store.space() < Space::Ample {
-                pause(LOW_SPACE_PAUSE).await;
+            self.0.on_store(Store::reclaim).await?;
+            if store.space() < Space::Ample {
+                return Ok(Next::after(LOW_SPACE_PAUSE));
             }
         }
-        erasure.next_check().await;
+        Ok(Next::Beat(CHECK_INTERVAL))
     }
 }
 

@@ -11,12 +11,12 @@
 //! learned of the last request.
 
 mod catch_up;
-mod exchange;
-mod floors;
+pub(crate) mod exchange;
+pub(crate) mod floors;
 mod marks;
 mod names;
 mod replica;
-mod round;
+pub(crate) mod round;
 pub(crate) mod wire;
 
 use std::collections::BTreeMap;
@@ -24,7 +24,6 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use accord_machine::directory::CHANGES_LEVEL;
 use accord_runtime::lock::lock;
 use accord_storage as storage;
 use accord_transport::NodeId;
@@ -36,12 +35,14 @@ use crate::api::storage_error;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::health::recovery::Recovery;
+use crate::rpc::Request;
 use crate::witness::Witness;
-pub use wire::ErasureStatus;
 use wire::Report;
 use wire::Requests;
 
-/// The interval at which the background tasks look for work. Looking reads only memory.
+pub use wire::ErasureStatus;
+
+/// The interval at which the controllers look for work. Looking reads only memory.
 const CHECK_INTERVAL: Duration = PING_EVERY.saturating_mul(3);
 /// The name of the fact that holds the requests known at this node's last own request.
 const REQUESTED_FACT: &str = "erasure requested";
@@ -88,13 +89,6 @@ impl Erasure {
             state: Mutex::default(),
             requested: Notify::new(),
         })
-    }
-
-    /// Spawns the background tasks.
-    pub(crate) fn begin(self: &Arc<Self>) {
-        self.spawn("erasure", round::run(Arc::clone(self)));
-        self.spawn("erasure-reports", exchange::run(Arc::clone(self)));
-        self.spawn("floors", floors::run(Arc::clone(self)));
     }
 
     /// Requests a round on all nodes. Returns once the request is durable here, and the reachable peers know it.
@@ -153,32 +147,12 @@ impl Erasure {
         }
     }
 
-    /// Runs `task` from the time that the cluster reaches the feature level until the node stops. Older programs
-    /// cannot serve a replica that has a floor, and do not know the peer request.
-    fn spawn(
-        self: &Arc<Self>,
-        name: &'static str,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let erasure = Arc::clone(self);
-        let work = async move {
-            while erasure.witness.level() < CHANGES_LEVEL {
-                erasure.next_check().await;
-            }
-            task.await;
-        };
-        let mut stopping = self.ctx.stopping.subscribe();
-        self.ctx.lifelong(name, async move {
-            tokio::select! {
-                biased;
-                _ = stopping.wait_for(|stopping| *stopping) => {}
-                () = work => {}
-            }
-        });
-    }
-
-    async fn next_check(&self) {
-        tokio::time::sleep_until(self.ctx.next_beat(CHECK_INTERVAL)).await;
+    /// Waits until the cluster has reached the feature level of erasure. Older programs cannot serve a replica that has
+    /// a floor, and do not know the peer request.
+    async fn wait_for_level(&self) {
+        while self.witness.level() < wire::AskErasure::LEVEL {
+            tokio::time::sleep_until(self.ctx.next_beat(CHECK_INTERVAL)).await;
+        }
     }
 
     /// Calls the store on a thread that may block.

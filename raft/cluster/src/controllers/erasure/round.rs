@@ -1,4 +1,4 @@
-//! The task that runs rounds of erasure, periodically and on request.
+//! Runs rounds of erasure, periodically and on request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use accord_storage::Store;
 use bincode::Decode;
 use bincode::Encode;
 
+use super::CHECK_INTERVAL;
 use super::Erasure;
 use super::REQUESTED_FACT;
 use super::catch_up::Backlog;
@@ -26,11 +27,10 @@ use super::wire::Requests;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::controllers::deletion;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 
 const PROGRESS_FACT: &str = "erasure progress";
-/// Bounds of the exponential backoff after an incomplete round.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// A round waits for at most five seconds until deleted channels are destroyed.
 const DELETION_CHECKS_MAX: usize = 100;
 const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -64,50 +64,28 @@ struct Round {
     left_at_compaction: Option<usize>,
 }
 
-struct Rounds {
+pub(crate) struct Rounds {
     erasure: Arc<Erasure>,
     progress: Progress,
     cursors: Cursors,
     incomplete: Option<Round>,
 }
 
-pub(super) async fn run(erasure: Arc<Erasure>) {
-    let now_ms = erasure.ctx.clocks.now_ms();
-    let (progress, requested) = match erasure.on_store(move |store| load(store, now_ms)).await {
-        Ok(loaded) => loaded,
-        Err(error) => return tracing::error!(%error, "the progress of erasure cannot be read"),
-    };
-    erasure.learn_requests(&progress.completed);
-    erasure.learn_requests(&requested);
-    let mut rounds = Rounds {
-        erasure: Arc::clone(&erasure),
-        progress,
-        cursors: Cursors::new(),
-        incomplete: None,
-    };
-    rounds.publish();
-    let mut retry_pause = RETRY_PAUSE_MIN;
-    loop {
-        while !rounds.is_due() {
-            tokio::select! {
-                biased;
-                () = erasure.requested.notified() => {}
-                () = erasure.next_check() => {}
-            }
+impl Controller for Rounds {
+    const NAME: &'static str = "erasure";
+    const BACKOFF_MIN: Duration = Duration::from_millis(500);
+    const BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        if !self.is_due() {
+            return Ok(Next::Beat(CHECK_INTERVAL));
         }
-        let Err(error) = rounds.run().await else {
-            retry_pause = RETRY_PAUSE_MIN;
-            continue;
-        };
-        // Elections and restarts make single rounds fail.
-        if retry_pause > RETRY_PAUSE_MIN * 8 {
-            tracing::warn!(%error, "erasure is incomplete, and will be retried");
-        }
-        tokio::select! {
-            biased;
-            () = erasure.requested.notified() => retry_pause = RETRY_PAUSE_MIN,
-            () = pause(retry_pause) => retry_pause = RETRY_PAUSE_MAX.min(retry_pause * 2),
-        }
+        self.run().await?;
+        Ok(Next::Now)
+    }
+
+    async fn event(&mut self) {
+        self.erasure.requested.notified().await;
     }
 }
 
@@ -136,6 +114,31 @@ fn load(store: &Store, now_ms: u64) -> Result<(Progress, Requests), storage::Err
 }
 
 impl Rounds {
+    pub(crate) async fn start(erasure: Arc<Erasure>) -> Self {
+        erasure.wait_for_level().await;
+        let now_ms = erasure.ctx.clocks.now_ms();
+        let (progress, requested) = match erasure.on_store(move |store| load(store, now_ms)).await {
+            Ok(loaded) => loaded,
+            Err(error) => {
+                if !erasure.ctx.is_stopping() {
+                    tracing::error!(%error, "the progress of erasure cannot be read; this node stops");
+                    accord_runtime::end_process(storage::EXIT_CODE_FATAL);
+                }
+                return std::future::pending().await;
+            }
+        };
+        erasure.learn_requests(&progress.completed);
+        erasure.learn_requests(&requested);
+        let rounds = Rounds {
+            erasure,
+            progress,
+            cursors: Cursors::new(),
+            incomplete: None,
+        };
+        rounds.publish();
+        rounds
+    }
+
     fn is_due(&self) -> bool {
         self.is_outdated(&self.progress.completed, self.progress.began_ms)
     }

@@ -1,4 +1,4 @@
-//! The task that periodically scans the open groups and closes the idle ones.
+//! Periodically scans the open groups and closes the idle ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,10 @@ use super::wire::Hibernate;
 use super::wire::IDLE_MAX;
 use super::wire::IdleGroup;
 use super::wire::PollIdle;
+use crate::api::ReadError;
 use crate::context::Context;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::group::Replica;
@@ -46,39 +49,49 @@ const CONCURRENT_CLOSES_MAX: usize = 256;
 /// The maximum idle time of a settled group on full Raft, on a node that can reopen it on the fast path.
 const FULL_RAFT_IDLE_MAX: Duration = Duration::from_millis(250);
 
-/// Runs until the node stops.
-pub(crate) async fn run(hibernation: Arc<Hibernation>) {
-    let (ctx, groups) = (&hibernation.ctx, &hibernation.groups);
-    let timing = &ctx.options.timing;
-    let rules = Timeouts {
-        idle: ctx.options.hibernation.idle,
-        full_raft: match ctx.options.fast_path {
-            true => FULL_RAFT_IDLE_MAX,
-            false => ctx.options.hibernation.idle,
-        },
-        eviction_idle: EVICTION_IDLE.min(ctx.options.hibernation.idle),
-        // Heartbeats are sent on the beat, so they can be up to one beat late.
-        silence: (timing.heartbeat.saturating_mul(3) / 2).saturating_add(PING_EVERY),
-        leaderless: timing.election_timeout.saturating_mul(2),
-    };
-    let pause_for = (rules.idle / 4).clamp(PAUSE_MIN, PAUSE_MAX);
-    let mut stopping = ctx.stopping.subscribe();
-    loop {
-        tokio::select! {
-            _ = stopping.wait_for(|stopping| *stopping) => return,
-            () = tokio::time::sleep_until(ctx.next_beat(pause_for)) => {}
-        }
+pub(crate) struct Sweeper {
+    hibernation: Arc<Hibernation>,
+    rules: Timeouts,
+}
+
+impl Sweeper {
+    pub(crate) fn new(hibernation: Arc<Hibernation>) -> Self {
+        let ctx = &hibernation.ctx;
+        let timing = &ctx.options.timing;
+        let rules = Timeouts {
+            idle: ctx.options.hibernation.idle,
+            full_raft: match ctx.options.fast_path {
+                true => FULL_RAFT_IDLE_MAX,
+                false => ctx.options.hibernation.idle,
+            },
+            eviction_idle: EVICTION_IDLE.min(ctx.options.hibernation.idle),
+            // Heartbeats are sent on the beat, so they can be up to one beat late.
+            silence: (timing.heartbeat.saturating_mul(3) / 2).saturating_add(PING_EVERY),
+            leaderless: timing.election_timeout.saturating_mul(2),
+        };
+        Sweeper { hibernation, rules }
+    }
+}
+
+impl Controller for Sweeper {
+    const NAME: &'static str = "hibernation";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (ctx, groups) = (&self.hibernation.ctx, &self.hibernation.groups);
         let sweep = Sweep {
-            hibernation: &hibernation,
+            hibernation: &self.hibernation,
             ctx,
             groups,
-            rules: &rules,
+            rules: &self.rules,
             now_ms: ctx.now_ms(),
             wall_ms: ctx.clocks.now_ms(),
             evict_before_ms: eviction_threshold(groups),
         };
         sweep.run().await;
         groups.feeds.prune();
+        Ok(Next::Beat(
+            (self.rules.idle / 4).clamp(PAUSE_MIN, PAUSE_MAX),
+        ))
     }
 }
 

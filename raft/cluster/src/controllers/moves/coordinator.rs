@@ -16,17 +16,17 @@ use accord_machine::directory::planner::Planner;
 use accord_machine::directory::planner::Rebalance;
 use accord_machine::directory::roster;
 use accord_machine::directory::roster::Roster;
-use accord_runtime::pause;
 use accord_transport::NodeId;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::Moves;
 use super::driver::ADVANCE_MAX;
 use super::driver::Driver;
 use super::scan;
 use super::scan::Scan;
 use super::scan::Target;
-use super::status::Board;
 use super::wire::Advance;
 use super::wire::AdvanceMove;
 use super::wire::Progress;
@@ -36,6 +36,9 @@ use super::wire::Step;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
+use crate::controllers::runner::changed;
 use crate::groups::Groups;
 use crate::groups::disk_space;
 use crate::groups::group::Replica;
@@ -57,40 +60,57 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between rounds while all moves are stuck, and between fetches of the report.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Never returns.
-pub(super) async fn run(
-    groups: &Arc<Groups>,
-    directory: &Replica,
-    driver: &Arc<Driver>,
-    board: &Board,
-) {
-    let ctx = &groups.ctx;
-    let mut rosters = ctx.roster.changes();
-    let mut coordinator = None;
-    loop {
-        let leader = directory.consensus.leadership().confirmed();
-        let interval = if ctx.roster.view().plan.is_none() {
-            coordinator = None;
+pub(crate) struct CoordinateMoves {
+    moves: Arc<Moves>,
+    directory: Arc<Replica>,
+    rosters: watch::Receiver<Arc<Roster>>,
+    /// Exists while this node leads the directory and the roster has a plan.
+    coordinator: Option<Coordinator>,
+}
+
+impl CoordinateMoves {
+    pub(crate) async fn start(moves: Arc<Moves>) -> Self {
+        CoordinateMoves {
+            directory: moves.groups.opened_directory().await,
+            rosters: moves.groups.ctx.roster.changes(),
+            moves,
+            coordinator: None,
+        }
+    }
+}
+
+impl Controller for CoordinateMoves {
+    const NAME: &'static str = "moves";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let Moves {
+            groups,
+            driver,
+            board,
+        } = &*self.moves;
+        let leader = self.directory.consensus.leadership().confirmed();
+        if self.rosters.borrow_and_update().plan.is_none() {
+            self.coordinator = None;
             board.set(Report::default());
-            // The sender lives as long as the context.
-            let _ = rosters.wait_for(|roster| roster.plan.is_some()).await;
-            continue;
-        } else if leader == Some(ctx.node()) {
-            let state = coordinator.get_or_insert_with(|| Coordinator::new(groups, driver));
-            let interval = state.round(directory).await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "the moves cannot be coordinated");
-                IDLE_INTERVAL
-            });
-            board.set(state.report());
-            interval
-        } else {
-            coordinator = None;
-            if let Some(report) = fetch_report(ctx, leader).await {
+            return Ok(Next::Event);
+        }
+        if leader != Some(groups.ctx.node()) {
+            self.coordinator = None;
+            if let Some(report) = fetch_report(&groups.ctx, leader).await {
                 board.set(report);
             }
-            IDLE_INTERVAL
-        };
-        pause(interval).await;
+            return Ok(Next::after(IDLE_INTERVAL));
+        }
+        let coordinator = self
+            .coordinator
+            .get_or_insert_with(|| Coordinator::new(groups, driver));
+        let interval = coordinator.round(&self.directory).await;
+        board.set(coordinator.report());
+        Ok(Next::after(interval?))
+    }
+
+    async fn event(&mut self) {
+        changed(&mut self.rosters).await;
     }
 }
 

@@ -18,7 +18,6 @@ use accord_consensus::Throttle;
 use accord_machine::directory::moves;
 use accord_machine::directory::moves::Placement;
 use accord_runtime::lock::lock;
-use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_transport::CallError;
 use accord_transport::NodeId;
@@ -35,6 +34,8 @@ use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::format;
 use crate::controllers::leadership;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
@@ -124,17 +125,6 @@ impl Driver {
             lock(&self.copying).remove(&id);
         }
         step
-    }
-
-    /// Drops the copies that the coordinator no longer requests. Never returns.
-    pub(super) async fn expire_copies(&self) {
-        loop {
-            if lock(&self.copying).is_empty() {
-                self.copy_began.notified().await;
-            }
-            pause(COPY_IDLE_MAX).await;
-            lock(&self.copying).retain(|_, it| it.requested_at.elapsed() < COPY_IDLE_MAX);
-        }
     }
 
     async fn attempt(&self, group: &GroupHandle, epoch: u64) -> Result<(), Step> {
@@ -310,6 +300,26 @@ async fn led_replica(group: &GroupHandle) -> Result<Arc<Replica>, Step> {
     match replica.consensus.leadership() {
         leadership if leadership.is_this_node() => Ok(replica),
         leadership => Err(Step::NotLeader(leadership.likely())),
+    }
+}
+
+/// Drops the copies that the coordinator no longer requests.
+pub(crate) struct ExpireCopies(pub(crate) Arc<Driver>);
+
+impl Controller for ExpireCopies {
+    const NAME: &'static str = "move-copies";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let mut copying = lock(&self.0.copying);
+        copying.retain(|_, it| it.requested_at.elapsed() < COPY_IDLE_MAX);
+        Ok(match copying.is_empty() {
+            true => Next::Event,
+            false => Next::after(COPY_IDLE_MAX),
+        })
+    }
+
+    async fn event(&mut self) {
+        self.0.copy_began.notified().await;
     }
 }
 

@@ -1,7 +1,6 @@
 //! Follows the directory's log of placement changes on this node. It reroutes groups and sockets at once, and then
 //! releases the replicas that have moved away.
 
-use crate::context::stored_number;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +9,6 @@ use std::time::Duration;
 use accord_machine::channel;
 use accord_machine::directory;
 use accord_machine::directory::moves;
-use accord_runtime::pause;
 use accord_runtime::vital;
 use accord_storage::GroupId;
 use futures_util::StreamExt;
@@ -22,9 +20,14 @@ use tokio::sync::watch;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
+use crate::context::stored_number;
+use crate::controllers::directory::DirectoryWatch;
+use crate::controllers::directory::Watched;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
+use crate::controllers::runner::changed;
 use crate::groups::Groups;
 use crate::groups::feed;
-use crate::groups::group::Replica;
 use crate::groups::holding;
 
 /// The number of placement changes after which this node has released its replicas.
@@ -35,64 +38,64 @@ const PAGE: u64 = 1_024;
 const RELEASES_MAX: usize = 64;
 /// The interval between checks whether a feed still has subscribers.
 const FEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The delay after a storage error, which is logged each time.
-const ERROR_DELAY: Duration = Duration::from_secs(10);
 
 /// The feeds that replace released replicas, at most one per group. Dropping a sender ends its feed.
 type Feeds = BTreeMap<GroupId, oneshot::Sender<()>>;
 
-pub(super) async fn run(groups: &Arc<Groups>, directory: &Replica) {
-    // Groups may have loaded their placements already, so begin with no change rerouted.
-    let rerouted = watch::Sender::new(0);
-    let mut feeds = Feeds::new();
-    loop {
-        let result = tokio::try_join!(
-            reroute(groups, directory, &rerouted, &mut feeds),
-            release(groups, &rerouted)
-        );
-        if let Err(error) = result
-            && error != ReadError::Stopping
-        {
-            tracing::error!(%error, "this node cannot follow the moves of replicas");
+pub(crate) struct Reroute {
+    directory: Watched,
+    /// The revision up to which groups and sockets are rerouted.
+    rerouted: watch::Sender<u64>,
+    feeds: Feeds,
+}
+
+impl Reroute {
+    /// `rerouted` must be 0, because groups may have loaded their placements already.
+    pub(crate) async fn start(directory: DirectoryWatch, rerouted: watch::Sender<u64>) -> Self {
+        Reroute {
+            directory: directory.of(|it| it.placements).await,
+            rerouted,
+            feeds: Feeds::new(),
         }
-        pause(ERROR_DELAY).await;
     }
 }
 
-async fn reroute(
-    groups: &Arc<Groups>,
-    directory: &Replica,
-    rerouted: &watch::Sender<u64>,
-    feeds: &mut Feeds,
-) -> Result<(), ReadError> {
-    let ctx = &groups.ctx;
-    let mut progress = directory.consensus.progress();
-    loop {
-        let (seen, revision) = (
-            *rerouted.borrow(),
-            moves::revision(&directory.rows).map_err(storage_error)?,
-        );
+impl Controller for Reroute {
+    const NAME: &'static str = "move-routes";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (groups, ctx) = (&self.directory.groups, &self.directory.groups.ctx);
+        let seen = *self.rerouted.borrow();
+        let revision = moves::revision(&self.directory.replica.rows).map_err(storage_error)?;
         if revision > seen {
             let in_use = || {
                 let awake = groups.registry.survey(|group| group.id);
                 awake.into_iter().chain(ctx.delivery.followed()).collect()
             };
             let listed = match revision - seen <= PAGE {
-                true => changed(ctx, seen, revision)?,
+                true => changed_groups(ctx, seen, revision)?,
                 false => None,
             };
             for id in listed.unwrap_or_else(in_use) {
-                reroute_group(groups, id, feeds)?;
+                reroute_group(groups, id, &mut self.feeds)?;
             }
-            feeds.retain(|_, hold| !hold.is_closed());
-            rerouted.send_replace(revision);
+            self.feeds.retain(|_, hold| !hold.is_closed());
+            self.rerouted.send_replace(revision);
         }
-        progress.changed().await.map_err(|_| ReadError::Stopping)?;
+        Ok(Next::Event)
+    }
+
+    async fn event(&mut self) {
+        self.directory.changed().await;
     }
 }
 
 /// Returns the groups that changed after the revision `seen` up to `last`, or `None` if the log has lost some.
-fn changed(ctx: &Context, seen: u64, last: u64) -> Result<Option<BTreeSet<GroupId>>, ReadError> {
+fn changed_groups(
+    ctx: &Context,
+    seen: u64,
+    last: u64,
+) -> Result<Option<BTreeSet<GroupId>>, ReadError> {
     let rows = ctx.directory_rows();
     let groups =
         (seen + 1..=last).map(|revision| Ok(moves::changed(&rows, revision)?.map(GroupId)));
@@ -147,39 +150,62 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result
     Ok(())
 }
 
-async fn release(groups: &Arc<Groups>, rerouted: &watch::Sender<u64>) -> Result<(), ReadError> {
-    let ctx = &groups.ctx;
-    let mut done = stored_number(&ctx.store, RELEASED_FACT)
-        .map_err(storage_error)?
-        .unwrap_or(0);
-    let mut rerouted = rerouted.subscribe();
-    loop {
-        let waited = rerouted
-            .wait_for(|rerouted| *rerouted > done)
-            .await
-            .map(|it| *it);
-        let revision = waited.map_err(|_| ReadError::Stopping)?;
+pub(crate) struct Release {
+    groups: Arc<Groups>,
+    rerouted: watch::Receiver<u64>,
+    /// The revision up to which the replicas are released, once it has been read.
+    done: Option<u64>,
+}
+
+impl Release {
+    pub(crate) fn new(groups: Arc<Groups>, rerouted: watch::Receiver<u64>) -> Self {
+        Release {
+            groups,
+            rerouted,
+            done: None,
+        }
+    }
+}
+
+impl Controller for Release {
+    const NAME: &'static str = "move-releases";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (groups, ctx) = (&self.groups, &self.groups.ctx);
+        let done = match self.done {
+            Some(done) => done,
+            None => stored_number(&ctx.store, RELEASED_FACT)
+                .map_err(storage_error)?
+                .unwrap_or(0),
+        };
+        let revision = *self.rerouted.borrow_and_update();
+        if revision <= done {
+            return Ok(Next::Event);
+        }
         let last = revision.min(done + PAGE);
-        done = match changed(ctx, done, last)? {
-            Some(ids) => release_among(groups, &mut rerouted, ids.into_iter().collect())
-                .await
-                .map(|()| last)?,
+        let done = match changed_groups(ctx, done, last)? {
+            Some(ids) => {
+                release_among(groups, &mut self.rerouted, Vec::from_iter(ids)).await?;
+                last
+            }
             None => {
                 let next = directory::next_group(&ctx.directory_rows()).map_err(storage_error)?;
                 for first in (0..next.div_ceil(PAGE)).map(|page| page * PAGE) {
-                    release_among(
-                        groups,
-                        &mut rerouted,
-                        (first..first + PAGE).map(GroupId).collect(),
-                    )
-                    .await?;
+                    let ids = (first..first + PAGE).map(GroupId).collect();
+                    release_among(groups, &mut self.rerouted, ids).await?;
                 }
                 revision
             }
         };
+        self.done = Some(done);
         // The releases are durable already, and repeating them is harmless.
         ctx.store
             .set_fact_unsynced(RELEASED_FACT, done.to_le_bytes().to_vec());
+        Ok(Next::Now)
+    }
+
+    async fn event(&mut self) {
+        changed(&mut self.rerouted).await;
     }
 }
 

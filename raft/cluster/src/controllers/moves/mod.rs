@@ -20,9 +20,9 @@
 //!   its log may end in a membership that it has already left once.
 
 pub(crate) mod admission;
-mod coordinator;
-mod driver;
-mod local;
+pub(crate) mod coordinator;
+pub(crate) mod driver;
+pub(crate) mod local;
 mod scan;
 pub(crate) mod status;
 pub(crate) mod wire;
@@ -65,20 +65,5 @@ impl Moves {
         (): (),
     ) -> Result<wire::Report, Rejection> {
         Ok(wire::Report::clone(&self.board.report()))
-    }
-
-    /// Runs until the node stops.
-    pub(crate) async fn run(self: Arc<Self>) {
-        let groups = &self.groups;
-        let work = async {
-            let directory = groups.opened_directory().await;
-            let coordinating = coordinator::run(groups, &directory, &self.driver, &self.board);
-            tokio::join!(
-                local::run(groups, &directory),
-                coordinating,
-                self.driver.expire_copies()
-            );
-        };
-        groups.ctx.until_stopping(work).await;
     }
 }

@@ -24,13 +24,17 @@ use std::time::Duration;
 use accord_machine::directory::settings;
 use accord_storage::GroupId;
 use accord_transport::PING_EVERY;
+use futures_util::FutureExt;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
 use crate::groups::group::Replica;
 use awake::Awake;
@@ -48,40 +52,12 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(20 * 60);
 /// The maximum number of concurrent trims. It is low because waking channels competes with client requests.
 const CONCURRENCY_MAX: usize = 16;
 
-/// Runs until the node stops.
-pub(crate) async fn run(groups: Arc<Groups>) {
-    let mut stopping = groups.ctx.stopping.subscribe();
-    let enforcing = async {
-        groups.wait_until_resumed().await;
-        // A wrong clock would also delay the scheduled trims by its error.
-        while !is_time_known(&groups.ctx) {
-            tokio::time::sleep_until(groups.ctx.next_beat(TICK)).await;
-        }
-        let enforcer = Enforcer {
-            directory: groups.opened_directory().await,
-            groups: Arc::clone(&groups),
-            revision: 0,
-            has_policies: false,
-            scan_at: Instant::now(),
-            awake: Awake::default(),
-            scan: Scan::default(),
-            schedule: Schedule::default(),
-        };
-        enforcer.run().await;
-    };
-    tokio::select! {
-        biased;
-        _ = stopping.wait_for(|stopping| *stopping) => {}
-        () = enforcing => {}
-    }
-}
-
 /// Returns whether this node's time may decide that messages have expired. A single node has no other clock.
 fn is_time_known(ctx: &Context) -> bool {
     ctx.clocks.is_agreed() || ctx.nodes().len() == 1
 }
 
-struct Enforcer {
+pub(crate) struct Enforcer {
     groups: Arc<Groups>,
     directory: Arc<Replica>,
     /// The retention revision up to which the changed objects are queued in `scan`.
@@ -92,44 +68,69 @@ struct Enforcer {
     awake: Awake,
     scan: Scan,
     schedule: Schedule,
+    trims: FuturesUnordered<BoxFuture<'static, (GroupId, Outcome)>>,
+    tick_at: Instant,
+}
+
+impl Controller for Enforcer {
+    const NAME: &'static str = "retention";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let ctx = Arc::clone(&self.groups.ctx);
+        let is_tick = Instant::now() >= self.tick_at;
+        if is_tick {
+            self.tick_at = ctx.next_beat(TICK);
+        }
+        let may_scan = self.inspect_next(is_tick).await;
+        while !ctx.is_draining()
+            && self.trims.len() < CONCURRENCY_MAX
+            && let Some((id, is_late)) = self.schedule.take(ctx.clocks.now_ms())
+        {
+            let trim = tokio::spawn(trim::run(Arc::clone(&self.groups), id, is_late));
+            self.trims.push(
+                trim.map(move |it| (id, it.unwrap_or(Outcome::Failed)))
+                    .boxed(),
+            );
+        }
+        Ok(if may_scan? {
+            Next::Now
+        } else {
+            Next::At(self.tick_at)
+        })
+    }
+
+    async fn event(&mut self) {
+        let Some((id, outcome)) = self.trims.next().await else {
+            return std::future::pending().await;
+        };
+        self.schedule
+            .finish(id, outcome, self.groups.ctx.clocks.now_ms());
+    }
 }
 
 impl Enforcer {
-    async fn run(mut self) {
-        let ctx = Arc::clone(&self.groups.ctx);
-        let mut trims = FuturesUnordered::new();
-        let mut tick_at = Instant::now();
-        loop {
-            let is_tick = Instant::now() >= tick_at;
-            if is_tick {
-                tick_at = ctx.next_beat(TICK);
-            }
-            let may_scan = self.step(is_tick).await.unwrap_or_else(|error| {
-                if !ctx.is_stopping() {
-                    tracing::error!(%error, "retention could not read this node's channels");
-                }
-                false
-            });
-            while !ctx.is_draining()
-                && trims.len() < CONCURRENCY_MAX
-                && let Some((id, is_late)) = self.schedule.take(ctx.clocks.now_ms())
-            {
-                let trim = tokio::spawn(trim::run(Arc::clone(&self.groups), id, is_late));
-                trims.push(async move { (id, trim.await.unwrap_or(Outcome::Failed)) });
-            }
-            tokio::select! {
-                biased;
-                Some((id, outcome)) = trims.next(), if !trims.is_empty() => {
-                    self.schedule.finish(id, outcome, ctx.clocks.now_ms());
-                }
-                () = std::future::ready(()), if may_scan => {}
-                () = tokio::time::sleep_until(tick_at) => {}
-            }
+    pub(crate) async fn start(groups: Arc<Groups>) -> Self {
+        groups.wait_until_resumed().await;
+        // A wrong clock would also delay the scheduled trims by its error.
+        while !is_time_known(&groups.ctx) {
+            tokio::time::sleep_until(groups.ctx.next_beat(TICK)).await;
+        }
+        Enforcer {
+            directory: groups.opened_directory().await,
+            groups,
+            revision: 0,
+            has_policies: false,
+            scan_at: Instant::now(),
+            awake: Awake::default(),
+            scan: Scan::default(),
+            schedule: Schedule::default(),
+            trims: FuturesUnordered::new(),
+            tick_at: Instant::now(),
         }
     }
 
     /// Inspects the next channels. Returns whether the scan can continue at once.
-    async fn step(&mut self, is_tick: bool) -> Result<bool, ReadError> {
+    async fn inspect_next(&mut self, is_tick: bool) -> Result<bool, ReadError> {
         if is_tick {
             let opened = self.groups.take_recently_opened();
             self.follow_policies()?;

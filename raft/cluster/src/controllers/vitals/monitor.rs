@@ -1,4 +1,4 @@
-//! The task that measures this node, reports to its peers, and resigns while this node is slow.
+//! Measures this node, reports to its peers, and resigns while this node is slow.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +29,11 @@ use super::probes::Probes;
 use super::stragglers::Stragglers;
 use super::verdict;
 use super::verdict::SlownessDetector;
+use crate::api::ReadError;
 use crate::context::Context;
 use crate::controllers::hibernation::Hibernation;
+use crate::controllers::runner::Controller;
+use crate::controllers::runner::Next;
 use crate::groups::Groups;
 use crate::groups::readmission;
 use crate::health::recovery::Recovery;
@@ -80,7 +83,7 @@ pub(crate) fn serve_probe(_: &Arc<Context>, _: NodeId, _: Bytes) -> Result<(), R
     Ok(())
 }
 
-struct Monitor {
+pub(crate) struct Monitor {
     groups: Arc<Groups>,
     recovery: Arc<Recovery>,
     hibernation: Arc<Hibernation>,
@@ -96,69 +99,81 @@ struct Monitor {
     measured_at: Instant,
     resigned_at: Option<Instant>,
     round_trips: mpsc::Sender<(NodeId, Duration)>,
+    answered: mpsc::Receiver<(NodeId, Duration)>,
     readmitting: Option<JoinHandle<()>>,
+    /// The time of the next measurement, and the number of beats from the last report to it.
+    due: Instant,
+    beat: u32,
 }
 
-/// Runs until the node stops.
-pub(crate) async fn run(
-    groups: Arc<Groups>,
-    recovery: Arc<Recovery>,
-    hibernation: Arc<Hibernation>,
-) {
-    let ctx = Arc::clone(&groups.ctx);
-    let peers = ctx.peers();
-    // More responses than this arrive within one beat only after a pause, and their round trips are
-    // meaningless.
-    let (round_trips, mut answered) = mpsc::channel(2 * ROSTER_NODES_MAX);
-    let mut monitor = Monitor {
-        groups,
-        recovery,
-        hibernation,
-        peers,
-        links: BTreeMap::new(),
-        sampler: DiskSampler::default(),
-        disk: DelayGauge::of_disk(),
-        pauses: DelayGauge::of_pauses(),
-        stragglers: Stragglers::default(),
-        probes: Probes::default(),
-        verdict: SlownessDetector::default(),
-        report: Report::default(),
-        measured_at: Instant::now(),
-        resigned_at: None,
-        round_trips,
-        readmitting: None,
-    };
-    for beat in (0..REPORT_BEATS).cycle() {
-        let due = ctx.next_beat(PING_EVERY);
-        pause_until(due).await;
-        if ctx.is_stopping() {
-            return;
-        }
+impl Controller for Monitor {
+    const NAME: &'static str = "vitals";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        // In the simulation, this makes a frozen node late.
+        pause_until(self.due).await;
+        let ctx = Arc::clone(&self.groups.ctx);
         let now = Instant::now();
-        monitor.peers = ctx.peers();
-        while let Ok((node, round_trip)) = answered.try_recv() {
+        self.peers = ctx.peers();
+        while let Ok((node, round_trip)) = self.answered.try_recv() {
             let reverse = ctx
                 .vitals
                 .of(node)
                 .and_then(|it| Some(it.link(ctx.node())?.rate));
-            let link = monitor.links.entry(node).or_default();
+            let link = self.links.entry(node).or_default();
             link.record_round_trip(round_trip, reverse.unwrap_or(0));
         }
-        monitor.measure_node(&ctx, now.saturating_duration_since(due), now);
-        if beat == 0 {
-            monitor.measure_links(now);
+        self.measure_node(&ctx, now.saturating_duration_since(self.due), now);
+        if self.beat == 0 {
+            self.measure_links(now);
         }
-        if monitor.update_verdict(&ctx, now) || beat == 0 {
-            monitor.publish(&ctx);
+        if self.update_verdict(&ctx, now) || self.beat == 0 {
+            self.publish(&ctx);
         }
-        if beat == 0 {
-            monitor.probe(&ctx, now);
+        if self.beat == 0 {
+            self.probe(&ctx, now);
         }
-        monitor.handle_resigned_peers(&ctx);
+        self.handle_resigned_peers(&ctx);
+        self.beat = (self.beat + 1) % REPORT_BEATS;
+        self.due = ctx.next_beat(PING_EVERY);
+        Ok(Next::At(self.due))
     }
 }
 
 impl Monitor {
+    pub(crate) fn new(
+        groups: Arc<Groups>,
+        recovery: Arc<Recovery>,
+        hibernation: Arc<Hibernation>,
+    ) -> Self {
+        let ctx = Arc::clone(&groups.ctx);
+        let peers = ctx.peers();
+        // More responses than this arrive within one beat only after a pause, and their round trips are
+        // meaningless.
+        let (round_trips, answered) = mpsc::channel(2 * ROSTER_NODES_MAX);
+        Monitor {
+            groups,
+            recovery,
+            hibernation,
+            peers,
+            links: BTreeMap::new(),
+            sampler: DiskSampler::default(),
+            disk: DelayGauge::of_disk(),
+            pauses: DelayGauge::of_pauses(),
+            stragglers: Stragglers::default(),
+            probes: Probes::default(),
+            verdict: SlownessDetector::default(),
+            report: Report::default(),
+            measured_at: Instant::now(),
+            resigned_at: None,
+            round_trips,
+            answered,
+            readmitting: None,
+            due: ctx.next_beat(PING_EVERY),
+            beat: 0,
+        }
+    }
+
     fn measure_node(&mut self, ctx: &Context, lateness: Duration, now: Instant) {
         self.pauses.record(lateness, now);
         if let Some(delay) = self.sampler.sample(ctx.store.write_progress(), now) {

@@ -2,7 +2,7 @@
 //! message.
 //!
 //! ```text
-//! run ─ polls the peers ─▶ reading ─▶ survey ─▶ judge ─▶ Clocks ─▶ timestamps and timers
+//! controller ─ polls ─▶ reading ─▶ survey ─▶ judge ─▶ Clocks ─▶ timestamps and timers
 //! ```
 //!
 //! A channel's timestamps never go back, and they drive both key expiry and its agenda. If a leader's clock

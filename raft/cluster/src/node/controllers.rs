@@ -1,0 +1,70 @@
+//! Lists the controllers of a node.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use tokio::sync::watch;
+
+use super::links;
+use super::services::Services;
+use crate::controllers::agenda;
+use crate::controllers::clocks;
+use crate::controllers::deletion;
+use crate::controllers::directory::DirectoryWatch;
+use crate::controllers::disk_space;
+use crate::controllers::erasure;
+use crate::controllers::hibernation;
+use crate::controllers::leadership;
+use crate::controllers::level;
+use crate::controllers::moves;
+use crate::controllers::one_way;
+use crate::controllers::repairs;
+use crate::controllers::retention;
+use crate::controllers::roster;
+use crate::controllers::vitals;
+use crate::controllers::voters;
+use crate::controllers::witness;
+
+#[rustfmt::skip]
+pub(super) fn spawn_all(services: &Arc<Services>) {
+    let Services { runner, ctx, groups, erasure, hibernation, moves, recovery, witness, .. } = &**services;
+    let transport = ctx.transport().expect("the transport starts before the controllers");
+    let directory = DirectoryWatch::spawn(runner, groups);
+    let clock_stays_wrong = Arc::new(AtomicBool::new(false));
+    let (rerouted, to_release) = watch::channel(0);
+    let all = Arc::clone(services);
+    let came_back = move |node| links::on_peer_up(&all, node);
+
+    // The health of this node and its peers.
+    runner.spawn(witness::DiskReports::new(witness.clone()));
+    runner.spawn(repairs::SpreadRepairs(witness.clone()));
+    runner.spawn_when(level::FeatureLevel::start(directory.clone()));
+    runner.spawn(disk_space::DiskSpace::new(groups.clone(), hibernation.clone(), came_back));
+    runner.spawn(clocks::ClockPoller::new(ctx.clone(), transport, clock_stays_wrong.clone()));
+    runner.spawn(one_way::OneWayLinks::new(ctx.clone()));
+    runner.spawn(vitals::monitor::Monitor::new(groups.clone(), recovery.clone(), hibernation.clone()));
+
+    // The open groups.
+    runner.spawn(leadership::TransferLeadership::new(groups.clone(), clock_stays_wrong));
+    runner.spawn(hibernation::sweep::Sweeper::new(hibernation.clone()));
+
+    // The content of channels.
+    runner.spawn_when(agenda::run::Agenda::start(groups.clone()));
+    runner.spawn_when(retention::Enforcer::start(groups.clone()));
+    runner.spawn_when(deletion::stop::StopDeleted::start(directory.clone()));
+    runner.spawn_when(deletion::destroy::DestroyDeleted::start(groups.clone()));
+    runner.spawn_when(deletion::purge::PurgeRows::start(directory.clone()));
+    runner.spawn_when(erasure::round::Rounds::start(erasure.clone()));
+    runner.spawn_when(erasure::exchange::SendReports::start(erasure.clone()));
+    runner.spawn_when(erasure::floors::RaiseFloors::start(erasure.clone()));
+    runner.spawn_when(erasure::floors::Reclaim::start(erasure.clone()));
+
+    // The nodes, and the placement of replicas.
+    runner.spawn_when(roster::FollowRoster::start(directory.clone()));
+    runner.spawn_when(roster::Announce::start(directory.clone()));
+    runner.spawn_when(voters::DirectoryVoters::start(groups.clone()));
+    runner.spawn_when(moves::coordinator::CoordinateMoves::start(moves.clone()));
+    runner.spawn(moves::driver::ExpireCopies(moves.driver.clone()));
+    runner.spawn_when(moves::local::Reroute::start(directory, rerouted));
+    runner.spawn(moves::local::Release::new(groups.clone(), to_release));
+}
