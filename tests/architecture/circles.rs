@@ -14,31 +14,64 @@ use crate::rust_text::is_test_file;
 /// A module's place in its crate, from the root on.
 type Module = Vec<String>;
 
-/// Files of one crate that lie in more than one of its folders and import each other, each set once. `source` is the
-/// folder of its `lib.rs`, with a slash.
+/// Returns each set of files that import each other and lie in more than one top-level folder. `source` is the folder
+/// of the crate's `lib.rs`, with a slash.
 pub fn between_folders(tree: &[TextFile], source: &str) -> Vec<Vec<String>> {
+    let mut found = circles(&imports(tree, source));
+    found.retain(|circle| circle.iter().any(|module| module[0] != circle[0][0]));
+    names(found)
+}
+
+/// Returns each set of entries of one folder that import each other and include a subfolder. A subfolder counts as one
+/// entry, so this finds cycles in which no single file takes part.
+pub fn of_folders(tree: &[TextFile], source: &str) -> Vec<Vec<String>> {
     let imports = imports(tree, source);
+    let folders: BTreeSet<&[String]> = imports.keys().map(|it| &it[..it.len() - 1]).collect();
+    let mut found = Vec::new();
+    for folder in &folders {
+        let entry = |module: &Module| {
+            let entry = module.iter().take(folder.len() + 1).cloned();
+            module
+                .starts_with(folder)
+                .then(|| entry.collect::<Module>())
+        };
+        let mut between = BTreeMap::<Module, BTreeSet<Module>>::new();
+        for (from, used) in imports
+            .iter()
+            .filter_map(|(from, used)| Some((entry(from)?, used)))
+        {
+            let others = used.iter().filter_map(entry).filter(|to| *to != from);
+            between.entry(from.clone()).or_default().extend(others);
+        }
+        let is_subfolder = |it: &Module| it.len() > folder.len() && folders.contains(&it[..]);
+        found.extend(
+            circles(&between)
+                .into_iter()
+                .filter(|it| it.iter().any(is_subfolder)),
+        );
+    }
+    names(found)
+}
+
+/// Returns the strongly connected components that have more than one module.
+fn circles(imports: &BTreeMap<Module, BTreeSet<Module>>) -> Vec<Vec<Module>> {
     let reached: BTreeMap<&Module, BTreeSet<&Module>> = imports
         .keys()
-        .map(|module| (module, reached(&imports, module)))
+        .map(|module| (module, reached(imports, module)))
         .collect();
-    let mut circles = BTreeSet::new();
-    for (module, from) in &reached {
-        let circle: BTreeSet<&Module> = from
+    let circle = |(module, from): (&&Module, &BTreeSet<&Module>)| -> Vec<Module> {
+        let others = from
             .iter()
-            .copied()
-            .filter(|other| reached[*other].contains(module))
-            .collect();
-        let folders: BTreeSet<_> = circle.iter().map(|module| module.first()).collect();
-        if folders.len() > 1 {
-            circles.insert(circle);
-        }
-    }
-    let name = |module: &&Module| module.join("::");
-    circles
-        .iter()
-        .map(|circle| circle.iter().map(name).collect())
-        .collect()
+            .filter(|other| reached[**other].contains(module));
+        others.map(|other| (*other).clone()).collect()
+    };
+    let circles: BTreeSet<_> = reached.iter().map(circle).collect();
+    circles.into_iter().filter(|it| it.len() > 1).collect()
+}
+
+fn names(circles: Vec<Vec<Module>>) -> Vec<Vec<String>> {
+    let names = |circle: Vec<Module>| circle.iter().map(|it| it.join("::")).collect();
+    circles.into_iter().map(names).collect()
 }
 
 /// Returns the modules that each module of a crate uses.
@@ -120,14 +153,35 @@ fn reached<'a>(
 mod tests {
     use super::*;
 
-    #[track_caller]
-    fn check(files: &[(&str, &str)], expected: &[&[&str]]) {
+    fn tree(files: &[(&str, &str)]) -> Vec<TextFile> {
         let file = |(path, text): &(&str, &str)| TextFile {
             path: format!("raft/x/src/{path}"),
             text: (*text).to_owned(),
         };
-        let tree: Vec<_> = files.iter().map(file).collect();
-        assert_eq!(between_folders(&tree, "raft/x/src/"), expected);
+        files.iter().map(file).collect()
+    }
+
+    #[track_caller]
+    fn check(files: &[(&str, &str)], expected: &[&[&str]]) {
+        assert_eq!(between_folders(&tree(files), "raft/x/src/"), expected);
+    }
+
+    #[test]
+    fn a_cycle_of_folders_is_found_at_any_depth_without_a_cycle_of_files() {
+        let mut files = vec![
+            ("top/mod.rs", "use own::Own;"),
+            ("top/own.rs", "use super::Top;"),
+            ("top/a/one.rs", "use crate::top::b::one::B;"),
+            ("top/a/two.rs", ""),
+            ("top/b/one.rs", ""),
+        ];
+        assert!(of_folders(&tree(&files), "raft/x/src/").is_empty());
+        files.push(("top/b/two.rs", "use crate::top::a::two::A;"));
+        check(&files, &[]);
+        assert_eq!(
+            of_folders(&tree(&files), "raft/x/src/"),
+            [["top::a", "top::b"]]
+        );
     }
 
     #[test]

@@ -1,13 +1,30 @@
-//! Checks that each folder of `src/` uses only the layers below it.
+//! Checks that each folder of `src/` and of `raft/cluster/src/` uses only the layers below it.
 
 use crate::TextFile;
 use crate::circles::imports;
 
 /// The sentence of `docs/architecture.md`.
-pub const STATEMENT: &str = "A folder of `src/` uses only the layers below it.";
+pub const STATEMENT: &str =
+    "A folder of `src/` or of `raft/cluster/src/` uses only the layers below it.";
 
-/// The layers from top to bottom. Folders of one layer may not use each other.
-const LAYERS: &[&[&str]] = &[
+/// Layers from top to bottom. Folders of one layer may not use each other.
+type Layers = &'static [&'static [&'static str]];
+
+pub const CRATES: [(&str, Layers); 2] = [("src/", NODE), ("raft/cluster/src/", CLUSTER)];
+
+const CLUSTER: Layers = &[
+    &["fuzzing", "sim"],
+    &["node"],
+    &["offline"],
+    &["controllers"],
+    &["groups"],
+    &["witness"],
+    &["context"],
+    &["health", "roster", "rpc"],
+    &["api", "budget", "planted", "planted_membership"],
+];
+
+const NODE: Layers = &[
     &["main", "fuzzing"],
     &["cli"],
     &["server"],
@@ -25,14 +42,14 @@ const LAYERS: &[&[&str]] = &[
 ];
 
 /// Returns every dependency that does not point down, and every module outside the layers.
-pub fn violations(tree: &[TextFile]) -> Vec<String> {
+pub fn violations(tree: &[TextFile], source: &str, layers: Layers) -> Vec<String> {
     let depth = |folder: &String| {
-        LAYERS
+        layers
             .iter()
             .position(|layer| layer.contains(&folder.as_str()))
     };
     let mut found = Vec::new();
-    for (module, used) in imports(tree, "src/") {
+    for (module, used) in imports(tree, source) {
         let name = module.join("::");
         let Some(own_depth) = depth(&module[0]) else {
             found.push(format!("{name} is in no layer"));
@@ -62,7 +79,7 @@ fn upward_and_sideways_dependencies_are_found() {
         text: text.to_owned(),
     });
     assert_eq!(
-        violations(&tree),
+        violations(&tree, "src/", NODE),
         ["api uses socket", "ops uses api", "stray is in no layer"]
     );
 }

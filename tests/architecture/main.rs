@@ -172,14 +172,12 @@ const RULES: &[Rule] = &[
         tests_too: true,
     },
     Rule {
-        statement: "Only `node` and `peer` of `raft/cluster` name `Services`.",
+        statement: "Only `node` of `raft/cluster` names `Services`.",
         words: &["Services"],
         packages: &[],
         forbidden_in: |path| {
             let path = path.strip_prefix("raft/cluster/src/");
-            path.is_some_and(|path| {
-                !path.starts_with("node/") && !path.starts_with("peer/") && path != "services.rs"
-            })
+            path.is_some_and(|path| !path.starts_with("node/") && path != "fuzzing.rs")
         },
         tests_too: false,
     },
@@ -248,6 +246,8 @@ const CIRCLES: &str = "No import cycle in `src/` or `raft/` spans two folders of
 /// The sentence about lints; it is checked by [`lint_violations`] instead of a [`Rule`].
 const LINTS: &str = "Every crate inherits the workspace's lints.";
 
+const FOLDER_CIRCLES: &str =
+    "In `raft/cluster`, no folder at any depth is part of an import cycle.";
 /// The sentence about planted bugs; it is checked by [`planted_violations`].
 const PLANTED: &str = "A planted bug is compiled only with the feature `planted-bugs`.";
 /// Stands on the line before whatever has to do with one.
@@ -289,27 +289,36 @@ fn features_are_layers() {
 }
 
 #[test]
-fn dependencies_in_src_point_down() {
+fn dependencies_point_down() {
     let tree = read_tree(Path::new(env!("CARGO_MANIFEST_DIR")));
-    let found = layers::violations(&tree);
-    assert!(
-        found.is_empty(),
-        "{}\n{}",
-        layers::STATEMENT,
-        found.join("\n")
-    );
+    for (source, layers) in layers::CRATES {
+        let found = layers::violations(&tree, source, layers).join("\n");
+        assert!(
+            found.is_empty(),
+            "{}\nIn {source}:\n{found}",
+            layers::STATEMENT
+        );
+    }
+}
+
+#[test]
+fn no_folder_of_the_cluster_crate_is_in_a_cycle() {
+    let tree = read_tree(Path::new(env!("CARGO_MANIFEST_DIR")));
+    let circles = circles::of_folders(&tree, "raft/cluster/src/");
+    assert!(circles.is_empty(), "{FOLDER_CIRCLES} {circles:?}");
 }
 
 #[test]
 fn the_page_states_every_rule() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/architecture.md");
     let text = fs::read_to_string(&page).expect("docs/architecture.md is part of the repository");
-    for statement in
-        RULES
-            .iter()
-            .map(|rule| rule.statement)
-            .chain([CIRCLES, layers::STATEMENT, LINTS, PLANTED])
-    {
+    for statement in RULES.iter().map(|rule| rule.statement).chain([
+        CIRCLES,
+        FOLDER_CIRCLES,
+        layers::STATEMENT,
+        LINTS,
+        PLANTED,
+    ]) {
         assert!(
             text.contains(statement),
             "docs/architecture.md does not say: {statement}"

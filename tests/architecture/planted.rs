@@ -43,14 +43,14 @@ fn a_forbidden_name_in_code_is_found_with_its_line() {
         &["raft/cluster/src/a.rs:1 names `openraft`"],
     );
     check(
-        "raft/cluster/src/node/peer/a.rs",
+        "raft/cluster/src/node/a.rs",
         "use crate::services::Services;",
         &[],
     );
     check(
-        "raft/cluster/src/group/a.rs",
+        "raft/cluster/src/groups/a.rs",
         "use crate::services::Services;",
-        &["raft/cluster/src/group/a.rs:1 names `Services`"],
+        &["raft/cluster/src/groups/a.rs:1 names `Services`"],
     );
     check(
         "raft/cluster/src/a.rs",

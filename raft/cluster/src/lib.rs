@@ -5,14 +5,17 @@
 //! every replica. Nodes without a replica receive it through `feed`.
 //!
 //! ```text
-//! node, peer ──▶ background tasks: witness, recovery, hibernation, agenda, vitals, leadership, moves
-//!                    │
-//!                    ▼
-//!                  groups ──▶ elections ──▶ group: lane, replica, reads ──▶ accord_consensus
-//!                                             ╰──▶ context: options, store, links, clocks
+//! node          the facade for this process's clients, and the tables of peer requests and controllers
+//! offline       commands on a stopped node's data: restore, rejoin, recover
+//! controllers   background work
+//! groups        the open groups: lanes, replicas, elections, feeds, and the handlers of requests to replicas
+//! witness       checks of the peers' disks, eras and feature levels
+//! context       the options, store and state that all of the above share
+//! health        clocks, disk space, vitals     roster   the nodes and their links     rpc   peer requests
+//! api           the public types
 //! ```
-//! `node` serves this process's clients, and `peer` serves other nodes. A group does not depend on other
-//! groups, elections or hibernation; it reaches them only through the trait in `group/host.rs`.
+//! A folder uses only those below it. A group does not depend on other groups, elections or hibernation; it reaches
+//! them only through the trait in `groups/group/host.rs`.
 
 mod api;
 mod budget;

@@ -8,9 +8,7 @@ use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_transport::NodeId;
-use accord_transport::Rejection;
 
-use super::Groups;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
@@ -58,14 +56,4 @@ pub(crate) async fn own(
 pub(crate) async fn end_of_log(ctx: &Context, node: NodeId, group: GroupId) -> Option<LogId> {
     let reported = fetch(&ctx.peer(node)?, &[group], END_DEADLINE).await;
     reported.ok()?.first()?.position.last
-}
-
-pub(crate) async fn serve(
-    groups: Arc<Groups>,
-    _: NodeId,
-    ids: Vec<u64>,
-) -> Result<Vec<PositionReport>, Rejection> {
-    let ids = ids.into_iter().map(GroupId).collect();
-    let found = own(&groups.ctx, &groups.recovery, ids).await;
-    Ok(found.map_err(Rejection::of)?.1)
 }

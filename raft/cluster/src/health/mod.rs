@@ -4,4 +4,5 @@ pub(crate) mod clocks;
 pub(crate) mod disk_space;
 pub(crate) mod half_linked;
 pub(crate) mod recovery;
+pub(crate) mod restore_marker;
 pub(crate) mod vitals;

@@ -30,7 +30,6 @@ use crate::controllers::vitals::monitor;
 use crate::groups::disk_space;
 use crate::groups::group;
 use crate::groups::heads;
-use crate::groups::positions;
 use crate::groups::recovery::survivors;
 use crate::groups::serve;
 use crate::rpc;
@@ -61,7 +60,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .inline(disk_space::ReportSpace, links::serve_space)
         .inline(hibernation::wire::PollIdle, hibernation::Hibernation::serve_poll)
         .inline(hibernation::wire::Hibernate, hibernation::Hibernation::serve_hibernate)
-        .task(rpc::positions::Positions, positions::serve)
+        .task(rpc::positions::Positions, serve::status::positions)
         .deferred(serve::append::FastAppend, serve::append::fast_path)
         .task(rpc::replica::FallBack, serve::status::fall_back)
         .task(serve::votes::FastVote, serve::votes::fast_vote)

@@ -34,8 +34,8 @@ use crate::context::Context;
 use crate::controllers;
 use crate::groups::group::sequence::Sequences;
 use crate::health::recovery::Recovery;
+use crate::health::restore_marker;
 use crate::node::services::Services;
-use crate::offline::restore;
 use crate::roster;
 use crate::roster::LocalRoster;
 use crate::witness;
@@ -60,7 +60,7 @@ impl Node {
         {
             return Err(StartError::NotListed(options.node));
         }
-        restore::check_finished(&options.data_dir)?;
+        restore_marker::check_finished(&options.data_dir)?;
         let mut stored = storage::Options::new(&options.data_dir, &options.cluster, options.node);
         stored.block_cache_bytes = options.block_cache_bytes;
         stored.write_buffers_bytes = options.memory.write_buffers;

@@ -42,7 +42,7 @@ pub fn holdings(
     if !storage::check_data_dir(dir, cluster, node)? {
         return Ok(None);
     }
-    if crate::offline::restore::check_finished(dir).is_err() {
+    if crate::health::restore_marker::check_finished(dir).is_err() {
         // The backup has all data of an unfinished restore.
         return Ok(None);
     }

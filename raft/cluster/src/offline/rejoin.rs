@@ -9,7 +9,7 @@ use accord_transport::NodeId;
 
 use crate::groups::recovery::survivors::old_stores::Inheritance;
 use crate::health::recovery::REJOIN_FACT;
-use crate::offline::restore;
+use crate::health::restore_marker;
 
 /// The options of `accord rejoin`.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ pub fn rejoin(options: &RejoinOptions) -> Result<Rejoined, storage::OpenError> {
         dir: dir.clone(),
         detail: error.to_string(),
     })?;
-    restore::remove_marker(dir).map_err(|source| storage::OpenError::Io {
+    restore_marker::remove_marker(dir).map_err(|source| storage::OpenError::Io {
         path: dir.clone(),
         source,
     })?;

@@ -1,4 +1,4 @@
-//! Handles the requests of [`crate::rpc::replica`].
+//! Handles the requests of [`crate::rpc::replica`] and [`crate::rpc::positions`].
 
 use std::sync::Arc;
 
@@ -10,6 +10,8 @@ use super::Purpose;
 use super::open;
 use crate::groups::Groups;
 use crate::groups::elections::CampaignQueue;
+use crate::groups::positions;
+use crate::rpc::positions::PositionReport;
 use crate::rpc::replica::StatusResponse;
 
 pub(crate) async fn status(
@@ -65,4 +67,14 @@ pub(crate) async fn fall_back(
         tokio::spawn(elections.elect_leader(group, CampaignQueue::Incoming));
     }
     Ok(())
+}
+
+pub(crate) async fn positions(
+    groups: Arc<Groups>,
+    _: NodeId,
+    ids: Vec<u64>,
+) -> Result<Vec<PositionReport>, Rejection> {
+    let ids = ids.into_iter().map(GroupId).collect();
+    let found = positions::own(&groups.ctx, &groups.recovery, ids).await;
+    Ok(found.map_err(Rejection::of)?.1)
 }

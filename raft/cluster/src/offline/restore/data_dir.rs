@@ -9,21 +9,12 @@ use accord_storage as storage;
 
 use super::RestoreError;
 use super::RestoreOptions;
-use crate::api::StartError;
+use crate::health::restore_marker::MARKER;
+use crate::health::restore_marker::check_finished;
+use crate::health::restore_marker::remove_marker;
 
-/// No node starts while its data directory has this file.
-const MARKER: &str = "RESTORING";
 /// The root of a new ext4 file system has this folder.
 const IGNORED: &str = "lost+found";
-
-/// # Errors
-/// `UnfinishedRestore` if a restore into `dir` has failed or is still running.
-pub(crate) fn check_finished(dir: &Path) -> Result<(), StartError> {
-    match dir.join(MARKER).exists() {
-        true => Err(StartError::UnfinishedRestore(dir.to_owned())),
-        false => Ok(()),
-    }
-}
 
 /// Checks that `dir` is missing or empty, or holds only an unfinished restore.
 ///
@@ -55,17 +46,6 @@ pub(super) fn claim(options: &RestoreOptions) -> Result<(), RestoreError> {
 
 pub(super) fn release(dir: &Path) -> Result<(), RestoreError> {
     remove_marker(dir).map_err(|error| failed(dir, error))
-}
-
-/// Lets a node start in `dir`, whose store is complete or has been replaced.
-///
-/// # Errors
-/// If the directory cannot be written.
-pub(crate) fn remove_marker(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(MARKER)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| File::open(dir)?.sync_all()),
-    }
 }
 
 fn failed(dir: &Path, error: io::Error) -> RestoreError {

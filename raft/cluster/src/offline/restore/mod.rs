@@ -39,8 +39,6 @@ use crate::controllers::backup::hash64;
 use crate::roster;
 use crate::witness;
 pub use data_dir::check_empty;
-pub(crate) use data_dir::check_finished;
-pub(crate) use data_dir::remove_marker;
 use writes::Writes;
 
 /// The highest feature level of a backup that this program can restore.

@@ -305,7 +305,7 @@ fn list(store: &Store) -> Result<Vec<(PathBuf, Era)>, storage::Error> {
 }
 
 fn open(dir: &Path, cluster: &str, node: NodeId) -> Result<Store, Rejection> {
-    crate::offline::restore::check_finished(dir).map_err(Rejection::of)?;
+    crate::health::restore_marker::check_finished(dir).map_err(Rejection::of)?;
     if !storage::check_data_dir(dir, cluster, node).map_err(Rejection::of)? {
         return Err("the directory holds no store".into());
     }
