@@ -78,23 +78,13 @@ pub async fn ban(
     Ok(())
 }
 
-/// Removes the copy of a ban from the channel's log, where it would reject imported history. The directory still
-/// enforces the ban, as it does a server's. The next [`ban`] restores the copy.
+/// Lets an import write the history of a banned user.
 pub async fn allow_import(app: &App, user: &Username, scope: Scope) -> Result<(), Problem> {
     let Scope::Channel(server, channel) = scope else {
         return Ok(());
     };
     let channel = super::channel(app, Uuid::from_bytes(server), Uuid::from_bytes(channel)).await?;
-    app.node.spread_directory().await;
-    let removal = Ban {
-        user: user.as_str(),
-        is_banned: false,
-    };
-    match app.node.execute(&channel, &removal).await {
-        Ok(()) => Ok(()),
-        Err(ExecuteError::Rejected(never)) => match never {},
-        Err(ExecuteError::Write(error)) => Err(Problem::of_write(error, RetryAdvice::Idempotent)),
-    }
+    app.node.allow_import(user, &channel).await.map_err(problem)
 }
 
 async fn members_of(app: &App, scope: Scope) -> Result<Option<Members<'_>>, Problem> {
@@ -130,7 +120,14 @@ async fn change(app: &App, user: &Username, scope: Scope, change: Change) -> Res
     if user.is_long() {
         members::require_level(app).await?;
     }
-    app.node.change_rule(user, scope, change).await.map_err(|error| match error {
+    app.node
+        .change_rule(user, scope, change)
+        .await
+        .map_err(problem)
+}
+
+fn problem(error: RuleError) -> Problem {
+    match error {
         RuleError::Rejected(RuleRejection::TooManyRules) => Problem::new(
             TOO_MANY_RULES,
             format!(
@@ -139,5 +136,5 @@ async fn change(app: &App, user: &Username, scope: Scope, change: Change) -> Res
             ),
         ),
         RuleError::Failed(error) => error.into(),
-    })
+    }
 }

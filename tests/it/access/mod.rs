@@ -1,6 +1,7 @@
 //! Tokens, rights, limits and TLS, as clients and operators meet them.
 
 mod authors;
+mod bans;
 mod browser;
 mod certificates;
 mod http2;

@@ -27,6 +27,7 @@ use crate::groups::group::Replica;
 /// A number for each subject, which changes whenever its rows do.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Revisions {
+    pub(crate) bans: u64,
     pub(crate) deletions: u64,
     pub(crate) placements: u64,
     pub(crate) roster: u64,
@@ -36,6 +37,7 @@ pub(crate) struct Revisions {
 impl Revisions {
     fn of(rows: &dyn View) -> Result<Revisions, MachineError> {
         Ok(Revisions {
+            bans: directory::ban_copies::revision(rows)?,
             deletions: deletion::count(rows)?,
             placements: moves::revision(rows)?,
             roster: roster::of(rows)?.map_or(0, |roster| roster.revision),

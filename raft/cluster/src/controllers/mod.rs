@@ -5,6 +5,7 @@
 
 pub(crate) mod agenda;
 pub mod backup;
+pub(crate) mod bans;
 pub(crate) mod clocks;
 pub(crate) mod deletion;
 pub(crate) mod directory;

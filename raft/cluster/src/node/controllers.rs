@@ -1,5 +1,6 @@
 //! Lists the controllers of a node.
 
+use crate::controllers::bans;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -50,6 +51,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
 
     // The content of channels.
     runner.spawn_when(agenda::run::Agenda::start(groups.clone()));
+    runner.spawn_when(bans::CopyLeftBans::start(directory.clone()));
     runner.spawn_when(retention::Enforcer::start(groups.clone()));
     runner.spawn_when(deletion::stop::StopDeleted::start(directory.clone()));
     runner.spawn_when(deletion::destroy::DestroyDeleted::start(groups.clone()));

@@ -1,25 +1,35 @@
 //! Reads and changes grants and bans.
 
+use std::sync::Arc;
+
 use accord_machine::MachineError;
+use accord_machine::Operation;
 use accord_machine::View;
 use accord_machine::channel::Ban;
+use accord_machine::directory::BanChange;
+use accord_machine::directory::BanRejection;
+use accord_machine::directory::ChangeBan;
 use accord_machine::directory::ChangeRule;
 use accord_machine::directory::RULES_LEVEL;
+use accord_machine::directory::members::ChannelIds;
 use accord_machine::directory::rules;
 use accord_machine::directory::rules::Change;
 use accord_machine::directory::rules::List;
 use accord_machine::directory::rules::Rule;
 use accord_machine::directory::rules::Scope;
 use accord_machine::names::Username;
+use accord_storage::GroupId;
 use uuid::Uuid;
 
 use super::Node;
+use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ExecuteError;
 use crate::api::ReadError;
 use crate::api::RuleError;
 use crate::api::WriteError;
 use crate::api::storage_error;
+use crate::controllers::bans;
 
 /// The maximum number of attempts to copy a ban into its channel while concurrent requests change it.
 const COPIES_MAX: usize = 4;
@@ -101,6 +111,16 @@ impl Node {
         if self.feature_level() < RULES_LEVEL {
             self.raise_feature_level_to(RULES_LEVEL).await?;
         }
+        if let (Scope::Channel(server, channel), Change::Ban(is_banned)) = (scope, change)
+            && self.check_level(ChangeBan::LEVEL).is_ok()
+        {
+            let change = if is_banned {
+                BanChange::Ban
+            } else {
+                BanChange::Lift
+            };
+            return self.change_ban(user, (server, channel), change).await;
+        }
         let operation = ChangeRule {
             user: user.as_str(),
             scope,
@@ -127,7 +147,66 @@ impl Node {
         applied.map_err(|_| WriteError::OutcomeUnknown.into())
     }
 
-    /// Copies a ban from the directory into the channel's log. Concurrent changes may reach the two logs in
+    /// Removes the copy of a ban from the channel's log, where it would reject imported history. The directory still
+    /// enforces the ban, as it does a server's. The next ban restores the copy.
+    ///
+    /// # Errors
+    /// See [`RuleError`].
+    pub async fn allow_import(
+        &self,
+        user: &Username,
+        channel: &Arc<Channel>,
+    ) -> Result<(), RuleError> {
+        // Every node must enforce the ban by itself from now on.
+        self.spread_directory().await;
+        if self.check_level(ChangeBan::LEVEL).is_ok() {
+            let ids = (channel.server, channel.id);
+            return self.change_ban(user, ids, BanChange::AllowImport).await;
+        }
+        let removal = Ban {
+            user: user.as_str(),
+            is_banned: false,
+        };
+        let removed = self.execute(channel, &removal).await;
+        Ok(removed.map_err(ExecuteError::into_write)?)
+    }
+
+    /// Changes a channel ban in the directory, and then in the channel. If the second step fails, a controller
+    /// finishes it.
+    async fn change_ban(
+        &self,
+        user: &Username,
+        channel: ChannelIds,
+        change: BanChange,
+    ) -> Result<(), RuleError> {
+        let operation = ChangeBan {
+            user: user.as_str(),
+            channel,
+            change,
+            now_ms: self.now_ms(),
+        };
+        let directory = self.groups().directory();
+        let group = self
+            .execute_in(&directory, &operation)
+            .await
+            .map_err(|error| match error {
+                ExecuteError::Rejected(BanRejection::Rule(rejection)) => {
+                    RuleError::Rejected(rejection)
+                }
+                ExecuteError::Rejected(BanRejection::Backlog) => WriteError::Busy.into(),
+                ExecuteError::Write(error) => error.into(),
+            })?;
+        let copied = async {
+            directory.is_caught_up().await?;
+            match group {
+                Some(group) => bans::copy(self.groups(), GroupId(group)).await,
+                None => Ok(()),
+            }
+        };
+        copied.await.map_err(|_| WriteError::OutcomeUnknown.into())
+    }
+
+    /// Copies a ban into the channel's log below the level of [`ChangeBan`]. Concurrent changes may reach the two logs in
     /// different orders. The one that reaches the channel last detects that by rereading the directory, and
     /// corrects it.
     async fn copy_ban(

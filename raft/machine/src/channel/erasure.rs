@@ -491,6 +491,7 @@ fn holds_or_removes_text(command: &Command<'_>) -> bool {
             | Command::Retry(_)
             | Command::Cancel(_)
             | Command::Ban(_)
+            | Command::CopyBans(_)
             | Command::React(_)
             | Command::Stop(_)
             | Command::ExpireStream(_)

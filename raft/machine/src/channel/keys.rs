@@ -26,6 +26,7 @@
 //! | State | `15` root seq u64 BE, seq u64 BE | a reply whose root is trimmed, see `threads.rs` |
 //! | State | `16` seq u64 BE, root seq u64 BE | the same reply, in the order of trimming |
 //! | State | `17` | exists after a checked trim: the timestamp of the last trimmed message |
+//! | State | `19` | the number of the last copied ban change |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -61,6 +62,7 @@ const APPENDS_TAG: u8 = 0x14;
 pub(super) const ORPHAN_TAG: u8 = 0x15;
 pub(super) const ORPHAN_EXPIRY_TAG: u8 = 0x16;
 const CHECKED_TRIM_TAG: u8 = 0x17;
+const COPIED_BANS_TAG: u8 = 0x19;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
 pub(super) const MESSAGE_TAGS: [u8; 6] = [
@@ -94,6 +96,10 @@ pub(super) fn key_record(key_hash: &KeyHash) -> Vec<u8> {
 
 pub(super) fn ban(user: &str) -> Vec<u8> {
     tagged(BAN_TAG, user.as_bytes())
+}
+
+pub(super) fn copied_bans() -> Vec<u8> {
+    vec![COPIED_BANS_TAG]
 }
 
 pub(super) fn expiry(seq: u64) -> Vec<u8> {

@@ -14,6 +14,10 @@ use crate::{MachineError, Overlay, View, session};
 /// # Errors
 /// If the rows cannot be read.
 pub fn adapt_restored(rows: &mut Overlay<'_>, banned: &[String]) -> Result<(), MachineError> {
+    // The restored directory may be older, and would number its next changes below this.
+    if rows.get(Table::State, &keys::copied_bans())?.is_some() {
+        rows.delete(Table::State, keys::copied_bans());
+    }
     let mut head = head(rows)?;
     if head.bans > 0 || !banned.is_empty() {
         // 0xff never occurs in UTF-8, so this key sorts after every name.

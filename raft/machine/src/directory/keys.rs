@@ -43,6 +43,8 @@
 //! | `34` user | profile |
 //! | `35` | the number of departures |
 //! | `36` slot u64 BE | a departure: its number, user and channel |
+//! | `38` | the number of the last change to a channel ban |
+//! | `39` group u64 BE | the ban changes that the channel may lack |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -92,6 +94,8 @@ const HAS_PRIVATE_TAG: u8 = 0x33;
 const PROFILE_TAG: u8 = 0x34;
 const DEPARTURE_COUNT_TAG: u8 = 0x35;
 const DEPARTURE_TAG: u8 = 0x36;
+const BAN_REVISION_TAG: u8 = 0x38;
+const BAN_COPIES_TAG: u8 = 0x39;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -345,6 +349,23 @@ pub(super) fn has_private() -> Vec<u8> {
 
 pub(super) fn profile(user: &str) -> Vec<u8> {
     key(PROFILE_TAG, &[user.as_bytes()])
+}
+
+pub(super) fn ban_revision() -> Vec<u8> {
+    vec![BAN_REVISION_TAG]
+}
+
+pub(super) fn ban_copies(group: u64) -> Vec<u8> {
+    key(BAN_COPIES_TAG, &[&group.to_be_bytes()])
+}
+
+pub(super) fn ban_copies_after(group: u64) -> KeyRange {
+    KeyRange::with_prefix(vec![BAN_COPIES_TAG], Some(&ban_copies(group)))
+}
+
+pub(super) fn parse_ban_copies(key: &[u8]) -> Option<u64> {
+    let group = key.strip_prefix(&[BAN_COPIES_TAG])?;
+    Some(u64::from_be_bytes(group.try_into().ok()?))
 }
 
 /// Parses the key of an [`ObjectRow`].

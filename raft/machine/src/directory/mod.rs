@@ -10,6 +10,7 @@
 //! - Each node's counts of replicas and preferred leaderships match the channels' voters, even after the
 //!   node is removed.
 
+pub mod ban_copies;
 pub mod deletion;
 pub mod departures;
 mod generations;

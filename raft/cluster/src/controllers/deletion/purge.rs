@@ -14,7 +14,6 @@ use crate::controllers::directory::Watched;
 use crate::controllers::runner::Controller;
 use crate::controllers::runner::Next;
 use crate::groups::Groups;
-use crate::groups::group::outbox::CommandOutcome;
 
 pub(crate) struct PurgeRows(Watched);
 
@@ -50,9 +49,6 @@ impl Controller for PurgeRows {
 /// Returns whether the command was applied, and its rows can be read.
 async fn propose(groups: &Groups, purge: Purge) -> bool {
     let directory = groups.directory();
-    let Some(response) = directory.lane().submit(purge.to_command()) else {
-        return false;
-    };
-    matches!(response.await, Ok(CommandOutcome::Applied(_)))
+    directory.propose::<Purge>(purge.to_command()).await.is_ok()
         && directory.caught_up(Consistency::Stale).await.is_ok()
 }

@@ -12,7 +12,6 @@ use super::Erasure;
 use super::blocking;
 use crate::api::ReadError;
 use crate::api::storage_error;
-use crate::groups::group::outbox::CommandOutcome;
 
 /// The time that nodes get to read the newest entries. A node that misses one must reconnect its `me` sockets.
 const READ_DELAY: Duration = Duration::from_secs(1);
@@ -30,10 +29,10 @@ impl Erasure {
         };
         pause(READ_DELAY).await;
         let directory = self.groups.directory();
-        let response = directory.lane().submit(forget.to_command());
-        match response.ok_or(ReadError::Busy)?.await {
-            Ok(CommandOutcome::Applied(_)) => directory.is_caught_up().await,
-            _ => Err(ReadError::NoLeader),
-        }
+        // A rejection means that another node was faster.
+        let _ = directory
+            .propose::<ForgetNames>(forget.to_command())
+            .await?;
+        directory.is_caught_up().await
     }
 }

@@ -21,7 +21,6 @@ use crate::api::storage_error;
 use crate::controllers::agenda::process::is_responsible;
 use crate::groups::Groups;
 use crate::groups::group::GroupHandle;
-use crate::groups::group::outbox::CommandOutcome;
 
 /// The maximum number of commands per attempt. Each deletes a bounded number of rows.
 const COMMANDS_MAX: usize = 64;
@@ -111,11 +110,7 @@ async fn expired(groups: &Arc<Groups>, id: GroupId) -> Result<(channel::Head, u6
 async fn propose(group: &GroupHandle, trim: &EncodedCommand) -> Result<u64, ReadError> {
     let mut oldest = 0;
     for _ in 0..COMMANDS_MAX {
-        let response = group.lane().submit(trim.clone()).ok_or(ReadError::Busy)?;
-        let outcome = response.await.unwrap_or(CommandOutcome::Unknown);
-        let Some(Ok(trimmed)) = outcome.result::<Trim>() else {
-            return Err(ReadError::NoLeader);
-        };
+        let Ok(trimmed) = group.propose::<Trim>(trim.clone()).await?;
         oldest = trimmed.oldest;
         if !trimmed.has_more {
             break;

@@ -13,6 +13,7 @@ pub(crate) mod host;
 pub(crate) mod lane;
 pub(crate) mod outbox;
 mod outcome;
+mod propose;
 mod reads;
 mod replica;
 pub(crate) mod sequence;

@@ -78,6 +78,7 @@ commands! {
         CheckedEdit(Checked<Edit<'a>>),
         CheckedTrim(Checked<Trim>),
         SocketAppend(SocketAppend<'a>),
+        CopyBans(CopyBans<'a>),
     }
 }
 

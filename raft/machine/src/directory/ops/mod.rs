@@ -1,6 +1,7 @@
 //! The operations of the directory.
 
 mod backup;
+mod ban;
 mod cluster;
 mod create;
 mod delete;
@@ -12,6 +13,7 @@ mod rule;
 mod update;
 
 pub use backup::*;
+pub use ban::*;
 pub use cluster::*;
 pub use create::*;
 pub use delete::*;
@@ -46,6 +48,8 @@ commands! {
         ChangeMember(ChangeMember<'a>),
         SetDisplayName(SetDisplayName<'a>),
         ForgetNames(ForgetNames),
+        ChangeBan(ChangeBan<'a>),
+        FinishBanCopies(FinishBanCopies),
     }
 }
 

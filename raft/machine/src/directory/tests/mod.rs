@@ -1,5 +1,6 @@
 //! The directory's machine against a simple model.
 
+mod bans;
 mod lifecycle;
 mod membership;
 mod relations;
