@@ -1,9 +1,7 @@
 //! Changes grants and bans.
 
-use accord_raft::ExecuteError;
 use accord_raft::RuleError;
 use accord_raft::Visibility;
-use accord_raft::machine::channel::Ban;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
 use accord_raft::machine::directory::RuleRejection;
 use accord_raft::machine::directory::rules::BANS_MAX;
@@ -22,7 +20,6 @@ use crate::config::rights::Right;
 use crate::config::rights::Rights;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
-use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
 
 pub(super) const TOO_MANY_RULES: Kind = Kind::new(

@@ -12,7 +12,8 @@ fn a_ban_that_is_lifted_while_its_channel_is_down_ends_without_a_retry() {
         let (channel, bans) = (&it.channel, format!("{}/bans", it.channel.path()));
         let ban = format!("{bans}/eve");
         it.rule("PUT", &ban, &[]).await;
-        let replicas = it.admin.channel(channel).await.unwrap().replicas;
+        let view = it.admin.channel_view(&channel.channel).await.unwrap();
+        let replicas = view.replicas;
         for node in &replicas[1..] {
             it.cluster.kill(*node).unwrap();
         }
