@@ -357,6 +357,13 @@ impl Store {
         edge::close(self, |store| store.handle.shut_down()).await
     }
 
+    /// Does the writer's work on this thread. In the simulation, the writer is a task, which cannot run while a
+    /// caller blocks on a write. The caller must not have yielded since it opened the store.
+    #[cfg(feature = "sim")]
+    pub fn write_queued(&self) {
+        edge::write_queued(self.core());
+    }
+
     #[cfg(feature = "sim")]
     pub(crate) fn threads(&self) -> &Threads {
         &self.handle.threads

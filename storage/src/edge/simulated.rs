@@ -1,7 +1,9 @@
 //! The simulated implementation: the writer is a task, and an fsync takes simulated time.
 
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::{Arc, mpsc};
+use std::task::{Context, Poll, Waker};
 
 use tokio::sync::watch;
 
@@ -94,6 +96,16 @@ pub fn write_through(
 ) -> Result<(), Error> {
     core.queue.check()?;
     core.engine.write_steps(&op.steps).map_err(Error::Failed)
+}
+
+/// Writes all queued batches at once. The writer's task must not be in the middle of one.
+pub fn write_queued(core: &Core) {
+    let (mut context, mut scratch) = (Context::from_waker(Waker::noop()), Vec::new());
+    while let Poll::Ready(Some(taken)) = pin!(core.queue.next()).poll(&mut context) {
+        if !writer::step(core, taken, &mut scratch) {
+            return;
+        }
+    }
 }
 
 /// Shuts `store` down and drops it.

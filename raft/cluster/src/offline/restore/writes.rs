@@ -54,6 +54,8 @@ impl Writes {
     }
 
     fn wait_for_one(&mut self) {
+        #[cfg(feature = "sim")]
+        self.store.write_queued();
         let result = self.results.recv().unwrap_or(Err(storage::Error::Closed));
         self.in_flight -= 1;
         self.failure = self.failure.take().or(result.err());
