@@ -1,5 +1,5 @@
 //! Edits, deletions, reactions, threads, streams, searches, retention, renames, deleted channels and erasure under
-//! random faults.
+//! random faults. These runs also use all of [`features`], and in half of them an operator moves the replicas.
 //!
 //! Each node has writers and one subscriber. The subscriber's copy of the channel survives crashes, is updated
 //! from live batches and from replays, and must finally equal a fresh read on its node.
@@ -44,7 +44,11 @@ use uuid::Uuid;
 use crate::check::Checker;
 use crate::clients;
 use crate::clients::pause;
+use crate::features;
+use crate::features::Coverage;
 use crate::nemesis::Nemesis;
+use crate::operator;
+use crate::operator::Operator;
 use crate::run::storm_shape;
 use crate::world::Common;
 use crate::world::Shape;
@@ -60,18 +64,22 @@ const BOT: &str = "bot";
 #[test]
 fn subscribers_converge_whatever_goes_wrong() {
     // A third of the seeds. By default, two of them have nodes without a replica, and two lack the fast path.
-    let (seeds, mut pages) = (crate::seeds(), 0);
+    let (seeds, mut pages, mut used) = (crate::seeds(), 0, Vec::new());
     for seed in seeds.clone().take(seeds.count().div_ceil(3)) {
         let mut world = World::new(shape(seed));
         let result = storm(&mut world)
+            .map(|during_faults| used.push(during_faults))
             .and_then(|()| converge(&mut world))
-            .and_then(|()| read_finally(&mut world));
+            .and_then(|()| read_finally(&mut world))
+            .and_then(|()| features::verify(&mut world));
         assert_eq!(result, Ok(()), "seed {seed}");
         let changes = world.common.changes.borrow();
+        let targets = changes.by_position.values();
+        let changed = targets.filter(|(seq, _)| *seq > 0).count();
         eprintln!(
-            "seed {seed}: {} changes, {} replayed pages, {} deleted channels, {} renames, {} reused names, \
+            "seed {seed}: {changed} changes, {} memberships, {} replayed pages, {} deleted channels, {} renames, {} reused names, \
              {} expired messages, {} search results",
-            changes.by_position.len(),
+            world.common.checker.borrow().coverage.memberships,
             changes.pages,
             changes.deleted_channels.len(),
             changes.names.acknowledged(),
@@ -80,7 +88,7 @@ fn subscribers_converge_whatever_goes_wrong() {
             changes.searches.found
         );
         assert!(
-            changes.by_position.len() > 20
+            changed > 20
                 && changes.names.acknowledged() > 0
                 && !changes.expiry.timestamps_ms.is_empty()
                 && changes.searches.found > 0,
@@ -90,12 +98,14 @@ fn subscribers_converge_whatever_goes_wrong() {
     }
     // Whether a subscriber falls behind its node's memory depends on the faults of a seed.
     assert!(pages > 0, "no seed replayed a page");
+    Coverage::assert_complete(&used);
 }
 
 #[test]
 fn an_abandoned_stream_is_interrupted_in_a_sleeping_channel_without_its_leader() {
     let mut world = World::new(Shape {
         idle_ms: 400,
+        has_features: false,
         ..shape(1)
     });
     let is_streaming = |world: &World| {
@@ -139,31 +149,44 @@ fn an_abandoned_stream_is_interrupted_in_a_sleeping_channel_without_its_leader()
 fn shape(seed: u64) -> Shape {
     Shape {
         has_changes: true,
-        channels: 1,
+        spares: if seed % 4 >= 2 { 3 } else { 0 },
         clients_per_node: 0,
         snapshot_after_entries: [40, 10_000][usize::from(seed % 4 == 2)],
         ..storm_shape(seed)
     }
 }
 
-fn storm(world: &mut World) -> Result<(), String> {
+/// Injects faults, and heals the cluster. Returns the uses of the features during the faults.
+fn storm(world: &mut World) -> Result<Coverage, String> {
     world.until("the channel exists", RECOVERY_MS_MAX, |world| {
         !world.common.channels.borrow().is_empty()
     })?;
-    let mut nemesis = Nemesis::default();
+    let (mut nemesis, mut operator) = (Nemesis::default(), Operator::default());
+    let has_spares = world.common.shape.spares > 0;
     let end = world.now_ms() + TROUBLE_MS;
     while world.now_ms() < end {
         nemesis.act(world);
+        if has_spares {
+            operator.act(world);
+        }
         world.step()?;
     }
+    let used = features::coverage(world);
     nemesis.heal(world);
-    world.pass(5_000)
+    if has_spares {
+        operator::settle(world)?;
+    }
+    world.pass(5_000)?;
+    features::exercise(world)?;
+    Ok(used)
 }
 
 /// Stops the writers, and waits until every subscriber equals a fresh read at the same position, and all replicas
 /// have the same logical hash.
 fn converge(world: &mut World) -> Result<(), String> {
     world.quieten(&world.ids());
+    let group = world.common.channels.borrow()[0].group;
+    let replicas = world.common.checker.borrow().replicas(group).len();
     world.until("all subscribers have converged", RECOVERY_MS_MAX, |world| {
         let changes = world.common.changes.borrow();
         let verified: Option<Vec<_>> = world
@@ -182,7 +205,7 @@ fn converge(world: &mut World) -> Result<(), String> {
             verified
                 .iter()
                 .all(|(pos, _)| *pos == verified[0].0 && *pos >= last)
-                && hashes.len() == world.common.shape.replication
+                && hashes.len() == replicas
                 && hashes.iter().all(|hash| *hash == hashes[0])
         })
     })
@@ -215,7 +238,7 @@ pub struct Changes {
     subscribers: BTreeMap<NodeId, Subscriber>,
     /// The target and the kind of every change seen.
     by_position: BTreeMap<Pos, (u64, Discriminant<ChangeKind>)>,
-    acknowledged: Acknowledged,
+    pub acknowledged: Acknowledged,
     /// The channels whose deletion was acknowledged.
     deleted_channels: Vec<Arc<Channel>>,
     names: names::Names,
@@ -231,7 +254,7 @@ pub struct Changes {
 
 /// The writes that a linearizable read must show, by `seq`.
 #[derive(Clone, Default)]
-struct Acknowledged {
+pub struct Acknowledged {
     /// The text of each edit.
     edits: BTreeMap<u64, BTreeMap<Pos, String>>,
     deleted: BTreeMap<u64, Pos>,
@@ -277,7 +300,7 @@ impl Changes {
 
 impl Acknowledged {
     /// Checks a message from a linearizable read that began after these writes were acknowledged.
-    fn check(&self, message: &Message) -> Result<(), String> {
+    pub fn check(&self, message: &Message) -> Result<(), String> {
         let (seq, details) = (message.seq, message.details.clone().unwrap_or_default());
         if self.deleted.contains_key(&seq) && !(details.is_deleted && message.body.is_empty()) {
             return Err(format!("a deleted message is back: {message:?}"));
@@ -601,7 +624,10 @@ async fn replay(common: &Common, node: &Node, channel: &Arc<Channel>) -> bool {
         .await;
     let mut changes = common.changes.borrow_mut();
     match found.map(|found| found.into_replayed(after)) {
-        Ok(page) if page.through > after => {
+        Ok(mut page) if page.through > after => {
+            // A snapshot of the state is at the cursor, and the subscriber copies only messages.
+            page.changes
+                .retain(|change| !matches!(change.kind, ChangeKind::Snapshot(_)));
             changes.pages += 1;
             changes.delivered(node.id(), &page, &mut common.checker.borrow_mut());
             true
@@ -621,7 +647,7 @@ async fn verify(common: &Common, node: &Node, channel: &Arc<Channel>) {
     else {
         return;
     };
-    let hash = match common.is_quiet(node.id()) && channel.replicas.contains(&node.id()) {
+    let hash = match common.is_quiet(node.id()) {
         true => node
             .state_hash(channel)
             .await

@@ -77,6 +77,8 @@ struct Log {
     floor: u64,
     /// Entries of which an operator has taken copies away.
     unsafe_below: u64,
+    /// The longest committed log whose membership was recorded, in a run that does not compare logs.
+    membership_at: u64,
 }
 
 /// What is known of one replica.
@@ -459,6 +461,8 @@ impl Checker {
             self.check_leader(*node, probe);
             if self.compares_logs {
                 self.check_log(*node, probe);
+            } else {
+                self.record_membership(probe);
             }
         }
         for (node, disk) in disks {
@@ -578,6 +582,18 @@ impl Checker {
                         .note(format_args!("commit {node} {group} {index} {found:x?}"));
                 }
             }
+        }
+    }
+
+    /// Takes a group's membership from the replica that is furthest ahead, because erasure may delete its entry.
+    fn record_membership(&mut self, probe: &Probe) {
+        let (group, committed) = (probe.group(), probe.computed_next());
+        let log = self.logs.entry(group).or_default();
+        if committed > log.membership_at {
+            log.membership_at = committed;
+            let membership = Membership::clone(&probe.membership());
+            let before = self.memberships.insert(group, membership.clone());
+            self.coverage.memberships += u64::from(before.is_some_and(|it| it != membership));
         }
     }
 

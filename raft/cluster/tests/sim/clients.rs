@@ -25,6 +25,7 @@ use uuid::Uuid;
 
 use crate::check::Acknowledged;
 use crate::check::Delivered;
+use crate::features;
 use crate::world::Common;
 
 /// Between two looks for new channels, and between two reads of one that is watched.
@@ -116,6 +117,10 @@ pub async fn watch(common: Rc<Common>, node: Node) {
 }
 
 pub async fn create(common: &Common, node: &Node) {
+    if common.shape.has_features {
+        features::create_channels(common, node).await;
+        return;
+    }
     let name = format!("s{}", random());
     let server = ServerName::parse(name).expect("letters and digits are a name");
     let Ok(server) = node.create_server(server, None).await else {
@@ -144,13 +149,13 @@ pub fn draft(key: Option<IdempotencyKey>) -> Draft {
     }
 }
 
-/// Sends one message and reports its outcome to the checker.
+/// Sends one message and reports its outcome to the checker. Returns its `seq`.
 pub async fn send(
     common: &Common,
     node: &Node,
     channel: &Arc<Channel>,
     draft: Draft,
-) -> Result<(), ExecuteError<PostRejection>> {
+) -> Result<u64, ExecuteError<PostRejection>> {
     let result = node.submit(channel, draft).await;
     let mut checker = common.checker.borrow_mut();
     match result {
@@ -161,7 +166,7 @@ pub async fn send(
                 id: position.id.into_bytes(),
                 timestamp_ms: position.timestamp_ms,
             });
-            Ok(())
+            Ok(position.seq)
         }
         Err(error @ ExecuteError::Write(WriteError::OutcomeUnknown)) => {
             checker.coverage.unknown += 1;
@@ -307,7 +312,8 @@ async fn messages(common: &Common, node: &Node, channel: &Arc<Channel>, consiste
     }
 }
 
-fn below(bound: usize) -> usize {
+/// Returns a random index.
+pub fn below(bound: usize) -> usize {
     usize::try_from(random() % bound as u64).unwrap_or(0)
 }
 

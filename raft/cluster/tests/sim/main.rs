@@ -1,8 +1,8 @@
-//! Many years of a cluster's life in a minute: whole nodes in one thread, on simulated time, disks and
-//! network (docs/adr/0013). `make sim` runs it; `SEEDS=from..to` says which lives.
+//! Runs whole clusters in one thread, on simulated time, disks and network (docs/adr/0013). `make sim` runs it, and
+//! `SEEDS=from..to` selects the seeds.
 
 #[cfg(not(tokio_unstable))]
-compile_error!("the simulation seeds tokio's own dice: build it with `make sim`");
+compile_error!("the simulation seeds Tokio's random number generator: build it with `make sim`");
 
 mod agents;
 mod asleep;
@@ -12,6 +12,7 @@ mod clients;
 mod clocks;
 mod copies;
 mod elections;
+mod features;
 mod keys;
 mod load;
 mod membership;
@@ -27,26 +28,28 @@ mod world;
 
 use std::ops::Range;
 
+use features::Coverage;
 use world::Naps;
 
-/// Which seeds to run, as `from..to`.
+/// The variable that selects the seeds, as `from..to`.
 const SEEDS: &str = "ACCORD_SIM_SEEDS";
-/// Those that always run.
+/// The default seeds.
 const USUAL: Range<u64> = 0..24;
-/// Those that are run twice.
+/// The seeds that the test of determinism runs twice.
 const TWICE: Range<u64> = 0..4;
 
 #[test]
 fn every_promise_holds_whatever_goes_wrong() {
     let mut failures = Vec::new();
     let (mut simulated_ms, mut real_ms) = (0, 0);
-    let mut naps = Naps::default();
+    let (mut naps, mut features) = (Naps::default(), Vec::new());
     for seed in seeds() {
         match run::run(seed) {
             Ok(outcome) => {
                 simulated_ms += outcome.simulated_ms;
                 real_ms += outcome.real_ms;
                 naps = naps.and(outcome.naps);
+                features.push(outcome.features);
                 eprintln!("seed {seed}: {outcome}");
             }
             Err(what) => {
@@ -57,6 +60,7 @@ fn every_promise_holds_whatever_goes_wrong() {
     }
     eprintln!("{simulated_ms} ms simulated in {real_ms} ms");
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    Coverage::assert_complete(&features);
     if seeds().any(|seed| run::shape(seed).dozes()) {
         assert!(naps.sleeps > 0 && naps.wakes > 0, "nothing slept: {naps:?}");
     }
@@ -71,7 +75,7 @@ fn the_same_seed_gives_the_same_life() {
         traces.push(responses[0].clone());
     }
     traces.dedup();
-    assert_eq!(traces.len() as u64, TWICE.end, "other seeds, other lives");
+    assert_eq!(traces.len() as u64, TWICE.end, "two seeds have one trace");
 }
 
 fn seeds() -> Range<u64> {

@@ -11,6 +11,7 @@ use accord_raft::sim::Bug;
 use accord_storage::sim::Loss;
 
 use crate::clients;
+use crate::features::Coverage;
 use crate::operator;
 use crate::run;
 use crate::world::Shape;
@@ -25,11 +26,10 @@ const PLANTED_SEEDS: Range<u64> = 0..4;
 
 #[test]
 fn every_promise_holds_while_the_cluster_changes() {
-    let (mut failures, mut memberships) = (Vec::new(), 0);
+    let (mut failures, mut features, mut memberships) = (Vec::new(), Vec::new(), 0);
     for seed in crate::seeds() {
         let shape = Shape {
             spares: 3,
-            channels: 3,
             clients_per_node: 1,
             ..run::storm_shape(seed)
         };
@@ -37,6 +37,7 @@ fn every_promise_holds_while_the_cluster_changes() {
             Ok(outcome) => {
                 eprintln!("membership seed {seed}: {outcome}");
                 memberships += outcome.coverage.memberships;
+                features.push(outcome.features);
             }
             Err(what) => {
                 eprintln!("membership {what}");
@@ -46,6 +47,7 @@ fn every_promise_holds_while_the_cluster_changes() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     assert!(memberships > 0, "no membership changed");
+    Coverage::assert_complete(&features);
 }
 
 #[test]

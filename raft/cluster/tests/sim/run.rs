@@ -1,5 +1,4 @@
-//! One run: a cluster of some shape, faults for a while, then peace, in which everything must come
-//! right again.
+//! One run: a cluster suffers random faults for a while, is healed, and must then recover completely.
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -9,6 +8,7 @@ use std::time::Instant;
 use accord_storage::sim::random;
 
 use crate::check::Coverage;
+use crate::features;
 use crate::nemesis::Nemesis;
 use crate::operator;
 use crate::operator::Operator;
@@ -16,22 +16,24 @@ use crate::world::Naps;
 use crate::world::Shape;
 use crate::world::World;
 
-/// How long things go wrong, in simulated milliseconds.
+/// The duration of the faults, in simulated milliseconds.
 const TROUBLE_MS: u64 = 30_000;
-/// How long a healed cluster may take to serve again and to become even.
+/// The time that a healed cluster may take to serve again and to converge.
 const RECOVERY_MS_MAX: u64 = 60_000;
-/// How long what was left to do may take: the furthest time ahead, an attempt or two, and the pause before the agenda
-/// is read again.
+/// The time that the remaining jobs and scheduled messages may take: the longest delay, an attempt or two, and the
+/// pause before the agenda is read again.
 const SERVED_MS_MAX: u64 = 120_000;
 /// Writes that must succeed once everything is healed.
 const WRITES_AFTER: u64 = 20;
 
-/// What a run came to.
+/// The statistics of a run that has passed.
 #[derive(Debug, Clone, Copy)]
 pub struct Outcome {
-    /// The hash of everything that happened, and how many events that were.
+    /// The hash of all events, and their number.
     pub trace: (u64, u64),
     pub coverage: Coverage,
+    /// The uses of the features before the cluster was healed.
+    pub features: features::Coverage,
     pub faults: u64,
     pub lost_batches: u64,
     pub naps: Naps,
@@ -58,7 +60,7 @@ impl fmt::Display for Outcome {
             f,
             "{acknowledged} writes acknowledged, {unknown} unknown, {refused} refused; {reads} reads; \
              {entries} entries; {leaders} leaders; {memberships} memberships; {snapshots} snapshots; {digests} states compared; {scheduled} messages scheduled, {replies} commands answered; \
-             {} faults; {} batches lost; {} replicas woken, {} put to sleep; {} events, trace {:016x}; {} ms in {} ms",
+             {} faults; {} batches lost; {} replicas woken, {} put to sleep; {} events, trace {:016x}; {} ms in {} ms\n    during the faults: {}",
             self.faults,
             self.lost_batches,
             self.naps.wakes,
@@ -66,7 +68,8 @@ impl fmt::Display for Outcome {
             self.trace.1,
             self.trace.0,
             self.simulated_ms,
-            self.real_ms
+            self.real_ms,
+            self.features
         )
     }
 }
@@ -88,10 +91,11 @@ pub fn shape(seed: u64) -> Shape {
         snapshot_after_entries: [40, 200, 10_000][usize::try_from(seed / 3 % 3).unwrap_or(0)],
         // So short that groups fall asleep between two requests, or so long that they never do.
         idle_ms: [100, 400, 10_000, 600_000][usize::try_from(seed / 9 % 4).unwrap_or(0)],
-        // In some lives so seldom that whole groups are idle between two requests of anybody.
+        // In some runs, requests are so rare that groups are idle between them.
         think_ms_max: [120, 120, 6_000][usize::try_from(seed % 3).unwrap_or(0)],
         has_agenda: true,
         has_changes: false,
+        has_features: false,
         tries_max: 3,
         openraft_only: 0,
     }
@@ -109,6 +113,8 @@ pub fn storm_shape(seed: u64) -> Shape {
     };
     Shape {
         openraft_only,
+        has_features: true,
+        channels: features::CHANNELS,
         ..shape
     }
 }
@@ -116,7 +122,7 @@ pub fn storm_shape(seed: u64) -> Shape {
 /// Runs `seed`.
 ///
 /// # Errors
-/// What was violated, with the command that shows it again.
+/// The violation, with the command that reproduces it.
 pub fn run(seed: u64) -> Result<Outcome, String> {
     run_shape(storm_shape(seed))
 }
@@ -149,13 +155,14 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
         }
         world.step()?;
     }
+    let used_during_faults = features::coverage(&world);
     nemesis.heal(&mut world);
     if shape.spares > 0 {
         operator::settle(&mut world)?;
     }
     let all = world.ids();
     if shape.seed.is_multiple_of(2) {
-        // What was missed comes without anybody asking for it.
+        // Replicas must catch up without any request.
         world.quieten(&all);
         world.until("all are even by themselves", RECOVERY_MS_MAX, |world| {
             world.is_even()
@@ -163,6 +170,7 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
         world.quieten(&[]);
     }
     world.acknowledge(WRITES_AFTER, RECOVERY_MS_MAX)?;
+    features::exercise(&mut world)?;
     crate::clocks::is_not_ahead(&world)?;
     world.quieten(&all);
     let served = world.until("all that is due is done", SERVED_MS_MAX, |world| {
@@ -178,12 +186,14 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
     if let Some(first) = checker.borrow().violations().first() {
         return Err(first.clone());
     }
-    let checker = checker.borrow();
+    features::verify(&mut world)?;
+    let checker = world.common.checker.borrow();
     let (hash, events) = checker.trace.sum();
     Ok(Outcome {
-        // The dice are part of it: a run that threw them once more is another run.
+        // The next random number also reveals a run that has drawn one more.
         trace: (hash ^ random(), events),
         coverage: checker.coverage,
+        features: used_during_faults,
         faults: nemesis.faults,
         naps: world.naps(),
         lost_batches: world.disks.values().map(|disk| disk.lost()).sum(),

@@ -47,6 +47,8 @@ use crate::changes::Changes;
 use crate::check::Checker;
 use crate::check::Delivered;
 use crate::clients;
+use crate::features;
+use crate::features::Features;
 use crate::load;
 use crate::load::Loads;
 use crate::operator;
@@ -88,6 +90,8 @@ pub struct Shape {
     pub has_agenda: bool,
     /// Clients edit, delete and trim, and nodes erase. Logs then differ between replicas, and are not compared.
     pub has_changes: bool,
+    /// Clients also use channel state, members, bans and socket appends, and take backups.
+    pub has_features: bool,
     /// Requests with one key until a client gives up.
     pub tries_max: usize,
     /// The nodes with `fast_path = false`, as a bit mask. Bit 0 is node 1.
@@ -119,6 +123,7 @@ pub struct Common {
     pub loads: Loads,
     pub orders: RefCell<Orders>,
     pub changes: RefCell<Changes>,
+    pub features: Features,
     pub nodes: RefCell<BTreeMap<NodeId, Node>>,
     pub channels: RefCell<Vec<Arc<Channel>>>,
     /// Nodes whose clients do nothing new.
@@ -310,6 +315,7 @@ impl World {
             loads: Loads::default(),
             orders: RefCell::default(),
             changes: RefCell::default(),
+            features: Features::default(),
             nodes: RefCell::default(),
             channels: RefCell::default(),
             quiet: RefCell::default(),
@@ -404,7 +410,10 @@ impl World {
             if !self.common.has_channel(group) {
                 continue;
             }
-            if let (true, Received::Committed(batch)) = (self.common.shape.has_changes, &received) {
+            if let Received::Committed(batch) = &received
+                && self.common.shape.has_changes
+                && self.common.channels.borrow()[0].group == group
+            {
                 self.common
                     .changes
                     .borrow_mut()
@@ -707,19 +716,22 @@ fn directory(node: NodeId) -> String {
     format!("/simulated/{node}")
 }
 
-fn options(shape: Shape, node: NodeId) -> NodeOptions {
-    let member = |node: NodeId| NodeRecord {
+pub fn record(node: NodeId) -> NodeRecord {
+    NodeRecord {
         node,
         api: format!("{}:80", name(node)),
         peer: format!("{}:{PORT}", name(node)),
         zone: None,
-    };
+    }
+}
+
+pub fn options(shape: Shape, node: NodeId) -> NodeOptions {
     NodeOptions {
         encryption: None,
         cluster: "simulated".into(),
         node,
         // A spare machine knows only the machines with lower ids, of which some may be gone or never have joined.
-        nodes: (1..=shape.nodes.max(node)).map(member).collect(),
+        nodes: (1..=shape.nodes.max(node)).map(record).collect(),
         replication: Some(shape.replication),
         join: node > shape.nodes,
         moves: MoveOptions {
@@ -781,6 +793,9 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
     }
     if common.shape.has_changes {
         changes::spawn_clients(&common, &node);
+    }
+    if common.shape.has_features {
+        features::spawn_clients(&common, &node);
     }
     tokio::task::spawn_local(agents::run(node.clone(), agent));
     tokio::task::spawn_local(load::run(Rc::clone(&common), node.clone()));

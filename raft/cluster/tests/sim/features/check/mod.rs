@@ -1,0 +1,18 @@
+//! The checks of a complete history. They are pure, and use none of the product's state machines.
+
+mod bans;
+mod members;
+mod messages;
+mod state;
+mod streams;
+
+use super::history::History;
+
+/// Returns the first violation.
+pub(super) fn all(history: &History) -> Result<(), String> {
+    state::check(history)?;
+    members::check(history)?;
+    bans::check(history)?;
+    streams::check(history)?;
+    messages::check(history)
+}

@@ -1,0 +1,201 @@
+//! Proves that the checks can fail: each falsification of a correct run's history must be reported.
+
+use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
+use accord_raft::machine::channel::ChangeRejection;
+use accord_raft::machine::channel::StateRejection;
+use accord_raft::machine::channel::StateSnapshot;
+use accord_raft::machine::channel::TransactRejection;
+use accord_raft::machine::channel::Transacted;
+
+use super::STAGE_MS_MAX;
+use super::check;
+use super::history::AppendRequest;
+use super::history::ChannelContents;
+use super::history::Contents;
+use super::history::History;
+use super::history::Outcome;
+use super::history::Stream;
+use super::history::TransactionRequest;
+use crate::run::storm_shape;
+use crate::world::Shape;
+use crate::world::World;
+
+/// A part of the expected violation, and the change that must cause it.
+type Falsification = (&'static str, fn(&mut History));
+
+const UNUSED_POS: Pos = Pos::of(u64::MAX);
+const EXERCISED: &str = "the run has used every feature";
+
+const STATE: &[Falsification] = &[
+    ("an update is lost", |history| {
+        applied(history).transaction.conditions = vec![("k0".into(), Some(UNUSED_POS))];
+    }),
+    ("an acknowledged transaction is not at", |history| {
+        rejected(history).outcome = applied(history).outcome.clone();
+    }),
+    ("a failed transaction was applied", |history| {
+        applied(history).outcome = rejected(history).outcome.clone();
+    }),
+    ("were not applied together", |history| {
+        let mut requests = history.transactions.iter_mut();
+        let request = requests.find(|it| it.outcome.is_acknowledged() && it.message.is_some());
+        request.expect(EXERCISED).message = Some([0; 16]);
+    }),
+    ("the sums should be", |history| {
+        if let Outcome::Acknowledged(Transacted { sums, .. }) = &mut applied(history).outcome {
+            sums[0] += 1;
+        }
+    }),
+    ("no state explains the rejection", |history| {
+        let mismatch = StateRejection::Mismatch(vec![Some(UNUSED_POS)]);
+        rejected(history).outcome = Outcome::Rejected(TransactRejection::State(mismatch));
+    }),
+    ("overtook an earlier one", |history| {
+        applied(history).span = history.begin();
+    }),
+    ("do not produce", |history| {
+        let channel = applied(history).channel;
+        history.final_reads[0].channels[channel].state.entries[0].value = "0".into();
+    }),
+    ("lacks the earlier transaction", |history| {
+        let channel = applied(history).channel;
+        newest_restore(history).channels[channel].state = StateSnapshot::default();
+    }),
+];
+
+const MEMBERS: &[Falsification] = &[
+    ("no order of the changes", |history| {
+        let changes = history.member_changes.iter_mut();
+        changes.for_each(|it| it.outcome = Outcome::Refused);
+    }),
+    ("no order of the changes", |history| {
+        history.final_reads[0].user_lists[0].channels[0].1 += 1;
+    }),
+    ("from the restore of backup", |history| {
+        // The members of the direct conversation never change.
+        newest_restore(history).member_lists[2].clear();
+    }),
+    ("disagrees with the directory's ban", |history| {
+        history.ban_probes[0].is_rejected ^= true;
+    }),
+    ("disagrees with the directory's ban", |history| {
+        history.final_reads[0].ban_probes[0].is_rejected ^= true;
+    }),
+    ("disagrees with the directory's ban", |history| {
+        newest_restore(history).ban_probes[0].is_rejected ^= true;
+    }),
+];
+
+const STREAMS: &[Falsification] = &[
+    ("lacks the acknowledged Append", |history| {
+        ended_stream(history).reads[0].1 = "first0,".into();
+    }),
+    ("has text that no append 1 wrote", |history| {
+        ended_stream(history).reads[0].1 = "first0,first0,".into();
+    }),
+    ("behind a reused index was accepted", |history| {
+        let mut appends = ended_stream(history).appends.iter_mut();
+        appends.find(|it| is_reused(it));
+        appends.next().expect(EXERCISED).outcome = Outcome::Acknowledged(());
+    }),
+    ("has the text of the rejected", |history| {
+        let mut appends = ended_stream(history).appends.iter_mut();
+        let reused = appends.find(|it| is_reused(it)).expect(EXERCISED);
+        reused.text = reused.text.replace("other", "first");
+    }),
+];
+
+const MESSAGES: &[Falsification] = &[
+    ("lacks the acknowledged message", |history| {
+        restored_channel(history).head = 0;
+    }),
+    ("is ahead of the original", |history| {
+        restored_channel(history).head = u64::MAX;
+    }),
+    ("has a gap", |history| {
+        restored_channel(history).messages.pop_first();
+    }),
+    ("and the original Some", |history| {
+        restored_post(history).body = "never written".into();
+    }),
+    ("has lost the text", |history| {
+        let post = restored_post(history);
+        post.body = "".into();
+        let seq = post.seq;
+        history.final_reads[0].channels[0].messages.remove(&seq);
+    }),
+];
+
+#[test]
+fn every_falsified_history_is_caught() -> Result<(), String> {
+    let history = history_without_faults()?;
+    check::all(&history)?;
+    for (expected, falsify) in [STATE, MEMBERS, STREAMS, MESSAGES].concat() {
+        let mut falsified = history.clone();
+        falsify(&mut falsified);
+        let result = check::all(&falsified);
+        let is_caught = result.as_ref().is_err_and(|what| what.contains(expected));
+        assert!(is_caught, "expected {expected:?}, got {result:?}");
+    }
+    Ok(())
+}
+
+fn history_without_faults() -> Result<History, String> {
+    let mut world = World::new(Shape {
+        clients_per_node: 1,
+        has_agenda: false,
+        ..storm_shape(0)
+    });
+    super::exercise(&mut world)?;
+    // The second backup from now begins after every feature has been used.
+    let backups = |world: &World| world.common.features.history.borrow().backups.len();
+    let wanted = backups(&world) + 2;
+    world.until("two more backups have ended", STAGE_MS_MAX, |world| {
+        backups(world) >= wanted
+    })?;
+    super::complete_history(&mut world)
+}
+
+fn applied(history: &mut History) -> &mut TransactionRequest {
+    let mut requests = history.transactions.iter_mut();
+    requests
+        .find(|it| it.outcome.is_acknowledged())
+        .expect(EXERCISED)
+}
+
+fn rejected(history: &mut History) -> &mut TransactionRequest {
+    let mut requests = history.transactions.iter_mut();
+    let is_rejected = |it: &&mut TransactionRequest| matches!(it.outcome, Outcome::Rejected(_));
+    requests.find(is_rejected).expect(EXERCISED)
+}
+
+fn ended_stream(history: &mut History) -> &mut Stream {
+    let mut streams = history.streams.iter_mut();
+    streams
+        .find(|it| it.appends.iter().any(is_reused))
+        .expect(EXERCISED)
+}
+
+fn is_reused(append: &AppendRequest) -> bool {
+    append.outcome == Outcome::Rejected(ChangeRejection::IndexReused)
+}
+
+fn newest_restore(history: &mut History) -> &mut Contents {
+    let restores = history.restores.iter_mut();
+    &mut restores.max_by_key(|it| it.0.number).expect(EXERCISED).1
+}
+
+fn restored_channel(history: &mut History) -> &mut ChannelContents {
+    &mut newest_restore(history).channels[0]
+}
+
+/// Returns a restored message that belongs to no stream and no transaction.
+fn restored_post(history: &mut History) -> &mut Message {
+    let requests = history.transactions.iter();
+    let ids: Vec<_> = requests.filter_map(|it| it.message).collect();
+    let mut messages = restored_channel(history).messages.values_mut();
+    messages
+        .find(|it| it.details.is_none() && !ids.contains(&it.id))
+        .expect(EXERCISED)
+}

@@ -1,0 +1,210 @@
+//! The requests of a run, with their results and their order in real time.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use accord_raft::Consistency;
+use accord_raft::ExecuteError;
+use accord_raft::WriteError;
+use accord_raft::machine::Message;
+use accord_raft::machine::Text;
+use accord_raft::machine::channel::ChangeRejection;
+use accord_raft::machine::channel::StateSnapshot;
+use accord_raft::machine::channel::TransactRejection;
+use accord_raft::machine::channel::Transacted;
+use accord_raft::machine::channel::Transaction;
+use accord_raft::machine::directory::RuleRejection;
+use accord_raft::machine::directory::members::Change;
+use accord_raft::machine::directory::members::Relation;
+
+use super::CHANNELS;
+use super::backups::Backup;
+
+#[derive(Clone, Default)]
+pub(super) struct History {
+    /// A logical clock, which also orders the events of one simulated millisecond.
+    clock: u64,
+    pub transactions: Vec<TransactionRequest>,
+    pub state_reads: Vec<StateRead>,
+    pub member_changes: Vec<MemberChange>,
+    pub user_lists: Vec<(Span, UserList)>,
+    pub member_lists: Vec<MemberList>,
+    pub ban_probes: Vec<BanProbe>,
+    pub streams: Vec<Stream>,
+    pub backups: Vec<Rc<Backup>>,
+    /// The data of each node at the end of the run.
+    pub final_reads: Vec<Contents>,
+    /// The data of each restored node, with its backup.
+    pub restores: Vec<(Rc<Backup>, Contents)>,
+}
+
+/// The logical times between which a request took effect.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Span {
+    pub began: u64,
+    /// `None` while the request may still take effect.
+    pub ended: Option<u64>,
+}
+
+/// A write is recorded as `Unknown` before it is sent, because its client may crash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Outcome<T, R> {
+    Unknown,
+    /// The node reported that nothing was written.
+    Refused,
+    Rejected(R),
+    Acknowledged(T),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct TransactionRequest {
+    pub channel: usize,
+    /// A key that only this transaction writes. Its version shows whether and where the transaction was applied.
+    pub marker: Text,
+    pub transaction: Transaction,
+    /// The id of the transaction's message.
+    pub message: Option<[u8; 16]>,
+    pub span: Span,
+    pub outcome: Outcome<Transacted, TransactRejection>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct StateRead {
+    pub source: String,
+    pub channel: usize,
+    pub prefix: &'static str,
+    pub consistency: Consistency,
+    pub span: Span,
+    pub snapshot: StateSnapshot,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct MemberChange {
+    pub user: String,
+    pub channel: usize,
+    pub change: Change,
+    pub span: Span,
+    pub outcome: Outcome<(), RuleRejection>,
+}
+
+/// A user's relation to each channel, and the number of the user's departures from it.
+#[derive(Clone, Debug)]
+pub(super) struct UserList {
+    pub source: String,
+    pub user: String,
+    pub channels: [(Relation, usize); CHANNELS],
+    /// The number of departures, of any user, that erasure has removed from the log.
+    pub erased_departures: usize,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct MemberList {
+    pub source: String,
+    pub channel: usize,
+    pub span: Span,
+    pub users: Vec<String>,
+}
+
+/// A write that shows whether a channel enforces the directory's ban.
+#[derive(Clone, Debug)]
+pub(super) struct BanProbe {
+    pub user: String,
+    pub channel: usize,
+    pub is_banned: bool,
+    pub is_rejected: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Stream {
+    pub channel: usize,
+    pub seq: u64,
+    pub appends: Vec<AppendRequest>,
+    /// The text in linearizable reads.
+    pub reads: Vec<(Span, Text)>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct AppendRequest {
+    pub socket: u64,
+    pub index: usize,
+    pub text: String,
+    pub span: Span,
+    pub outcome: Outcome<(), ChangeRejection>,
+}
+
+/// All data that one node serves.
+#[derive(Clone)]
+pub(super) struct Contents {
+    pub source: String,
+    /// For a restored node, this is the span of the backup.
+    pub span: Span,
+    pub channels: Vec<ChannelContents>,
+    pub user_lists: Vec<UserList>,
+    pub member_lists: Vec<Vec<String>>,
+    pub ban_probes: Vec<BanProbe>,
+}
+
+#[derive(Clone)]
+pub(super) struct ChannelContents {
+    pub oldest: u64,
+    pub head: u64,
+    pub messages: BTreeMap<u64, Message>,
+    pub state: StateSnapshot,
+}
+
+impl History {
+    pub fn begin(&mut self) -> Span {
+        self.clock += 1;
+        Span {
+            began: self.clock,
+            ended: None,
+        }
+    }
+
+    pub fn end(&mut self, span: Span) -> Span {
+        self.clock += 1;
+        Span {
+            ended: Some(self.clock),
+            ..span
+        }
+    }
+
+    /// Ends the span of a write, unless the write may still take effect.
+    pub fn end_write<T, R>(&mut self, span: Span, outcome: &Outcome<T, R>) -> Span {
+        match outcome {
+            Outcome::Unknown => span,
+            Outcome::Refused | Outcome::Rejected(_) | Outcome::Acknowledged(_) => self.end(span),
+        }
+    }
+
+    /// Returns the final reads and the restores. A restore must equal a linearizable read during its backup.
+    pub fn contents(&self) -> impl Iterator<Item = &Contents> {
+        let restored = self.restores.iter().map(|(_, contents)| contents);
+        self.final_reads.iter().chain(restored)
+    }
+}
+
+impl Span {
+    pub fn precedes(self, other: Span) -> bool {
+        self.ended.is_some_and(|ended| ended < other.began)
+    }
+}
+
+impl<T, R> Outcome<T, R> {
+    pub fn of(result: Result<T, ExecuteError<R>>) -> Self {
+        match result {
+            Ok(output) => Outcome::Acknowledged(output),
+            Err(ExecuteError::Rejected(rejection)) => Outcome::Rejected(rejection),
+            Err(ExecuteError::Write(WriteError::OutcomeUnknown)) => Outcome::Unknown,
+            Err(ExecuteError::Write(_)) => Outcome::Refused,
+        }
+    }
+
+    pub fn is_acknowledged(&self) -> bool {
+        matches!(self, Outcome::Acknowledged(_))
+    }
+
+    pub fn may_have_written(&self) -> bool {
+        matches!(self, Outcome::Unknown | Outcome::Acknowledged(_))
+    }
+}

@@ -1,0 +1,151 @@
+//! Channel state, members, bans, socket appends and backups, in the runs with random faults.
+//!
+//! The clients only record their requests and results in a [`History`]. At the end of a run, every node reads all
+//! data, some backups are restored into new clusters that do the same, and [`check`] judges the whole history.
+
+mod backups;
+mod channels;
+mod check;
+mod contents;
+mod coverage;
+mod falsified;
+mod history;
+mod members;
+mod restore;
+mod state;
+mod streams;
+
+use std::cell::Cell;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use accord_raft::Node;
+use accord_storage::sim::random;
+
+use crate::clients::below;
+use crate::clients::pause;
+use crate::world::Common;
+use crate::world::World;
+pub use channels::CHANNELS;
+pub use channels::create_channels;
+pub use coverage::Coverage;
+use history::History;
+
+/// The longest pause between two bursts of requests, unless the run's other clients are slower.
+const PAUSE_MS_MAX: u64 = 600;
+/// The time that a healed cluster may take for one stage. An abandoned backup holds its slot for a minute.
+const STAGE_MS_MAX: u64 = 120_000;
+/// The interval between two counts of the history, and between two attempts at a final read.
+const POLL_MS: u64 = 100;
+
+/// The state that the clients of all nodes share.
+#[derive(Default)]
+pub struct Features {
+    history: RefCell<History>,
+    /// The node that holds the lock continues the backup. Its crash releases the lock.
+    backups: tokio::sync::Mutex<backups::Progress>,
+    stage: Cell<Stage>,
+    /// A client holds a clone during each burst, so the count is right after a crash too.
+    bursts: Rc<()>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Faults,
+    /// The clients pause only briefly, so that the run soon has used every feature.
+    Healed,
+    /// Each node reads all data once.
+    FinalRead,
+}
+
+pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
+    tokio::task::spawn_local(send_bursts(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(backups::run(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(read_finally(Rc::clone(common), node.clone()));
+}
+
+/// Counts the requests so far.
+pub fn coverage(world: &World) -> Coverage {
+    Coverage::of(&world.common.features.history.borrow())
+}
+
+/// Runs a healed cluster until every feature has been used.
+///
+/// # Errors
+/// The first violation, or a feature that stays unused.
+pub fn exercise(world: &mut World) -> Result<(), String> {
+    world.common.features.stage.set(Stage::Healed);
+    let end_ms = world.now_ms() + STAGE_MS_MAX;
+    while let Some(unused) = coverage(world).unused() {
+        if world.now_ms() >= end_ms {
+            return Err(format!("after {STAGE_MS_MAX} ms the run has no {unused}"));
+        }
+        world.pass(POLL_MS)?;
+    }
+    Ok(())
+}
+
+/// Reads all data, restores backups, and checks the history. This ends the run, because it stops all nodes.
+///
+/// # Errors
+/// The first violation.
+pub fn verify(world: &mut World) -> Result<(), String> {
+    check::all(&complete_history(world)?)
+}
+
+fn complete_history(world: &mut World) -> Result<History, String> {
+    let (common, nodes) = (Rc::clone(&world.common), world.ids());
+    let features = &common.features;
+    world.quieten(&nodes);
+    world.until("all requests have ended", STAGE_MS_MAX, |_| {
+        Rc::strong_count(&features.bursts) == 1
+    })?;
+    // A backup that ends later may hold more than the final reads.
+    let backups = features.history.borrow().backups.clone();
+    features.stage.set(Stage::FinalRead);
+    world.until("all nodes have read all data", STAGE_MS_MAX, |_| {
+        features.history.borrow().final_reads.len() == nodes.len()
+    })?;
+    restore::run(world, &backups)?;
+    Ok(features.history.take())
+}
+
+async fn send_bursts(common: Rc<Common>, node: Node) {
+    loop {
+        let pause_ms_max = match common.features.stage.get() {
+            Stage::Faults => PAUSE_MS_MAX.max(common.shape.think_ms_max),
+            Stage::Healed | Stage::FinalRead => PAUSE_MS_MAX,
+        };
+        pause(1 + random() % pause_ms_max).await;
+        if !is_active(&common, &node) {
+            continue;
+        }
+        let (_burst, channel) = (Rc::clone(&common.features.bursts), below(CHANNELS));
+        match random() % 8 {
+            0..3 => state::read_and_write(&common, &node, channel).await,
+            3..6 => members::change_and_list(&common, &node, channel).await,
+            6 => members::ban_and_post(&common, &node, channel).await,
+            _ => streams::write(&common, &node, channel).await,
+        }
+    }
+}
+
+async fn read_finally(common: Rc<Common>, node: Node) {
+    while common.features.stage.get() != Stage::FinalRead {
+        pause(POLL_MS).await;
+    }
+    let contents = contents::read(&common, &node, format!("node {}", node.id())).await;
+    let history = &mut common.features.history.borrow_mut();
+    history.final_reads.push(contents);
+}
+
+/// Returns whether the node's clients may begin a request.
+fn is_active(common: &Common, node: &Node) -> bool {
+    !common.is_quiet(node.id()) && !common.channels.borrow().is_empty()
+}
+
+/// Adds an event to the trace, so that the test of determinism covers it.
+fn note(common: &Common, event: std::fmt::Arguments<'_>) {
+    common.checker.borrow_mut().trace.note(event);
+}
