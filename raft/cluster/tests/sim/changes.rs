@@ -171,7 +171,7 @@ fn storm(world: &mut World) -> Result<Coverage, String> {
         }
         world.step()?;
     }
-    let used = features::coverage(world);
+    let used = features::end_faults(world);
     nemesis.heal(world);
     if has_spares {
         operator::settle(world)?;

@@ -155,7 +155,7 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
         }
         world.step()?;
     }
-    let used_during_faults = features::coverage(&world);
+    let used_during_faults = features::end_faults(&world);
     nemesis.heal(&mut world);
     if shape.spares > 0 {
         operator::settle(&mut world)?;

@@ -184,6 +184,12 @@ impl History {
     }
 }
 
+impl BanProbe {
+    pub fn agrees(&self) -> bool {
+        self.is_banned == self.is_rejected
+    }
+}
+
 impl Span {
     pub fn precedes(self, other: Span) -> bool {
         self.ended.is_some_and(|ended| ended < other.began)

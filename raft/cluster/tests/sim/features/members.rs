@@ -23,6 +23,7 @@ use super::history::MemberChange;
 use super::history::MemberList;
 use super::history::Outcome;
 use super::history::UserList;
+use super::may_ban;
 use super::note;
 use crate::clients;
 use crate::world::Common;
@@ -38,7 +39,7 @@ pub(super) async fn change_and_list(common: &Common, node: &Node, channel: usize
         let change = match random() % 10 {
             0..3 => Change::Join { head },
             3..5 => Change::Leave { head },
-            5 => Change::Ban(random().is_multiple_of(3)),
+            5 if may_ban(common) => Change::Ban(random().is_multiple_of(3)),
             // Many of these are below the current mark.
             _ => Change::Read {
                 seq: head.saturating_sub(random() % 30),

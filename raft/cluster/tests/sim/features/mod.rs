@@ -20,6 +20,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use accord_raft::Node;
+use accord_raft::sim::true_ms;
 use accord_storage::sim::random;
 
 use crate::clients::below;
@@ -29,12 +30,15 @@ use crate::world::World;
 pub use channels::CHANNELS;
 pub use channels::create_channels;
 pub use coverage::Coverage;
+use history::BanProbe;
 use history::History;
 
 /// The longest pause between two bursts of requests, unless the run's other clients are slower.
 const PAUSE_MS_MAX: u64 = 600;
 /// The time that a healed cluster may take for one stage. An abandoned backup holds its slot for a minute.
 const STAGE_MS_MAX: u64 = 120_000;
+/// The time that the cluster may take to copy a ban into its channel after the request has failed.
+const BAN_COPY_MS_MAX: u64 = 20_000;
 /// The interval between two counts of the history, and between two attempts at a final read.
 const POLL_MS: u64 = 100;
 
@@ -53,8 +57,9 @@ pub struct Features {
 enum Stage {
     #[default]
     Faults,
-    /// The clients pause only briefly, so that the run soon has used every feature.
     Healed,
+    /// The clients pause only briefly, so that the run soon has used every feature.
+    Exercise,
     /// Each node reads all data once.
     FinalRead,
 }
@@ -65,9 +70,10 @@ pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
     tokio::task::spawn_local(read_finally(Rc::clone(common), node.clone()));
 }
 
-/// Counts the requests so far.
-pub fn coverage(world: &World) -> Coverage {
-    Coverage::of(&world.common.features.history.borrow())
+/// Tells the clients that the faults end. Returns the uses of the features so far.
+pub fn end_faults(world: &World) -> Coverage {
+    world.common.features.stage.set(Stage::Healed);
+    coverage(world)
 }
 
 /// Runs a healed cluster until every feature has been used.
@@ -75,7 +81,7 @@ pub fn coverage(world: &World) -> Coverage {
 /// # Errors
 /// The first violation, or a feature that stays unused.
 pub fn exercise(world: &mut World) -> Result<(), String> {
-    world.common.features.stage.set(Stage::Healed);
+    world.common.features.stage.set(Stage::Exercise);
     let end_ms = world.now_ms() + STAGE_MS_MAX;
     while let Some(unused) = coverage(world).unused() {
         if world.now_ms() >= end_ms {
@@ -92,6 +98,10 @@ pub fn exercise(world: &mut World) -> Result<(), String> {
 /// The first violation.
 pub fn verify(world: &mut World) -> Result<(), String> {
     check::all(&complete_history(world)?)
+}
+
+fn coverage(world: &World) -> Coverage {
+    Coverage::of(&world.common.features.history.borrow())
 }
 
 fn complete_history(world: &mut World) -> Result<History, String> {
@@ -114,8 +124,8 @@ fn complete_history(world: &mut World) -> Result<History, String> {
 async fn send_bursts(common: Rc<Common>, node: Node) {
     loop {
         let pause_ms_max = match common.features.stage.get() {
-            Stage::Faults => PAUSE_MS_MAX.max(common.shape.think_ms_max),
-            Stage::Healed | Stage::FinalRead => PAUSE_MS_MAX,
+            Stage::Faults | Stage::Healed => PAUSE_MS_MAX.max(common.shape.think_ms_max),
+            Stage::Exercise | Stage::FinalRead => PAUSE_MS_MAX,
         };
         pause(1 + random() % pause_ms_max).await;
         if !is_active(&common, &node) {
@@ -125,7 +135,7 @@ async fn send_bursts(common: Rc<Common>, node: Node) {
         match random() % 8 {
             0..3 => state::read_and_write(&common, &node, channel).await,
             3..6 => members::change_and_list(&common, &node, channel).await,
-            6 => members::ban_and_post(&common, &node, channel).await,
+            6 if may_ban(&common) => members::ban_and_post(&common, &node, channel).await,
             _ => streams::write(&common, &node, channel).await,
         }
     }
@@ -135,7 +145,14 @@ async fn read_finally(common: Rc<Common>, node: Node) {
     while common.features.stage.get() != Stage::FinalRead {
         pause(POLL_MS).await;
     }
-    let contents = contents::read(&common, &node, format!("node {}", node.id())).await;
+    let end_ms = true_ms() + BAN_COPY_MS_MAX;
+    let contents = loop {
+        let contents = contents::read(&common, &node, format!("node {}", node.id())).await;
+        if contents.ban_probes.iter().all(BanProbe::agrees) || true_ms() >= end_ms {
+            break contents;
+        }
+        pause(BAN_COPY_MS_MAX / 10).await;
+    };
     let history = &mut common.features.history.borrow_mut();
     history.final_reads.push(contents);
 }
@@ -143,6 +160,14 @@ async fn read_finally(common: Rc<Common>, node: Node) {
 /// Returns whether the node's clients may begin a request.
 fn is_active(common: &Common, node: &Node) -> bool {
     !common.is_quiet(node.id()) && !common.channels.borrow().is_empty()
+}
+
+/// Returns false after the faults, unless the run still needs a ban. Each request also copies the channel's earlier
+/// bans, which would hide a failure of the controller that finishes the interrupted ones.
+fn may_ban(common: &Common) -> bool {
+    let history = common.features.history.borrow();
+    common.features.stage.get() == Stage::Faults
+        || !history.ban_probes.iter().any(|probe| probe.is_banned)
 }
 
 /// Adds an event to the trace, so that the test of determinism covers it.

@@ -1,44 +1,27 @@
 //! Checks that each channel enforces the directory's bans, and no others.
-
-use accord_raft::machine::directory::members::Change;
+//!
+//! That holds from the acknowledgement of a change. At the end of a run and in a restore, it also holds for the changes
+//! whose requests failed between the directory and the channel.
 
 use crate::features::history::BanProbe;
 use crate::features::history::History;
-use crate::features::history::Outcome;
 
 pub(super) fn check(history: &History) -> Result<(), String> {
-    for probe in &history.ban_probes {
-        check_probe("a post after the acknowledgement", probe)?;
-    }
-    for contents in &history.final_reads {
-        let probes = contents.ban_probes.iter();
-        for probe in probes.filter(|probe| !is_interrupted(history, probe)) {
-            check_probe(&contents.source, probe)?;
-        }
-    }
-    // A restore copies the directory's bans into the channels.
-    for (_, contents) in &history.restores {
-        for probe in &contents.ban_probes {
-            check_probe(&contents.source, probe)?;
-        }
-    }
-    Ok(())
+    check_probes("a post after the acknowledgement", &history.ban_probes)?;
+    history
+        .contents()
+        .try_for_each(|contents| check_probes(&contents.source, &contents.ban_probes))
 }
 
-fn check_probe(source: &str, probe: &BanProbe) -> Result<(), String> {
-    match probe.is_banned == probe.is_rejected {
-        true => Ok(()),
-        false => Err(format!(
-            "{source} shows that a channel disagrees with the directory's ban: {probe:?}"
+fn check_probes(source: &str, probes: &[BanProbe]) -> Result<(), String> {
+    match probes.iter().find(|probe| !probe.agrees()) {
+        None => Ok(()),
+        Some(probe) => Err(format!(
+            "{source} disagrees with the directory's ban of {} in channel {}, \
+             which is {}",
+            probe.user,
+            probe.channel,
+            if probe.is_banned { "set" } else { "not set" }
         )),
     }
-}
-
-/// Returns whether a change of this ban has an unknown outcome, so that it may have reached only the directory.
-fn is_interrupted(history: &History, probe: &BanProbe) -> bool {
-    history.member_changes.iter().any(|it| {
-        (&it.user, it.channel) == (&probe.user, probe.channel)
-            && matches!(it.change, Change::Ban(_))
-            && it.outcome == Outcome::Unknown
-    })
 }
