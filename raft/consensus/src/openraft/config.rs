@@ -8,10 +8,10 @@ use openraft::SnapshotPolicy;
 
 use crate::opening::ConsensusOptions;
 
-/// Messages queued for one group's Raft task: proposals are bounded by the lane and append requests
-/// by the leader's pipeline, so a queue this long is never full in a healthy group.
+/// The capacity of a group's queues in openraft. The lane bounds proposals and the leader's pipeline bounds append
+/// requests, so a healthy group never fills them.
 const QUEUE_MAX: u64 = 4_096;
-/// Log entries in one append request; its bytes are bounded as well.
+/// The maximum number of entries in an append request. The log store bounds their size.
 const ENTRIES_PER_REQUEST_MAX: u64 = 300;
 
 pub(super) fn config(options: &ConsensusOptions, group: u64) -> io::Result<Config> {
@@ -22,10 +22,11 @@ pub(super) fn config(options: &ConsensusOptions, group: u64) -> io::Result<Confi
         election_timeout_min: millis(options.election_timeout),
         election_timeout_max: millis(options.election_timeout) * 2,
         enable_pre_vote: Some(true),
-        // A replica that lost its disk comes back with a shorter log (docs/adr/0012). openraft offers
-        // to allow that once, but answers to older requests may report it again: it would then count
-        // entries that the replica no longer holds, or stop in a debug build. Going back is always
-        // safe; that no replica forgets by mistake is what storage identities and marks are for.
+        // `FullRaft::start` enables elections once a leader has resumed its term.
+        enable_elect: false,
+        // A replica that lost its disk returns with a shorter log (docs/adr/0012). Allowing that only once is not
+        // enough, because responses to older requests may report the loss again. Lowering a match index is always
+        // safe. Storage identities and marks detect an unintended loss.
         allow_log_reversion: Some(true),
         max_payload_entries: ENTRIES_PER_REQUEST_MAX,
         api_channel_size: Some(QUEUE_MAX),

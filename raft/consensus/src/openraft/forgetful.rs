@@ -16,9 +16,6 @@ use accord_storage::GroupId;
 use accord_storage::Options;
 use accord_storage::Store;
 use accord_transport::NodeId;
-use futures_util::Stream;
-use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
 use openraft::EntryPayload;
 use openraft::Raft;
 use openraft::RaftNetworkFactory;
@@ -29,10 +26,10 @@ use openraft::errors::ReplicationClosed;
 use openraft::errors::StreamingError;
 use openraft::impls::EmptyNode;
 use openraft::network::RPCOption;
-use openraft::network::stream_append_sequential;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::AppendEntriesRequest;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
+use openraft::raft::AppendResult;
 use openraft::raft::SnapshotResponse;
 use openraft::raft::VoteRequest;
 use openraft::raft::VoteResponse;
@@ -41,8 +38,7 @@ use tokio::sync::watch;
 
 use super::config::config;
 use super::log_store::LogStore;
-use super::network::end_when_behind;
-use super::pipeline::Answer;
+use super::pipeline::last_of;
 use super::snapshot::SnapshotData;
 use super::state_machine::StateMachine;
 use super::types;
@@ -66,7 +62,7 @@ const NEVER: Duration = Duration::from_secs(3_600);
 const ENTRIES: u64 = 20;
 
 type Request = AppendEntriesRequest<TypeConfig>;
-type AppendAnswer = AppendEntriesResponse<TypeConfig>;
+type AppendAnswer = AppendResult<TypeConfig>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
@@ -111,8 +107,10 @@ impl Memory {
         self.keeps = keeps.filter(|_| !is_kept);
         let next = request.prev_log_id.map_or(0, |prev| prev.index() + 1);
         let next = usize::try_from(next).unwrap();
-        if request.prev_log_id.is_some() && self.log.get(next - 1) != request.prev_log_id.as_ref() {
-            return (AppendAnswer::Conflict, is_kept);
+        if let Some(log_id) = request.prev_log_id
+            && self.log.get(next - 1) != Some(&log_id)
+        {
+            return (Err(AppendError::Conflict { log_id, hint: None }), is_kept);
         }
         if !request.entries.is_empty() {
             self.taken += 1;
@@ -121,7 +119,7 @@ impl Memory {
             self.log
                 .extend(request.entries.iter().map(|entry| entry.log_id));
         }
-        (AppendAnswer::Success, is_kept)
+        (Ok(last_of(request)), is_kept)
     }
 }
 
@@ -176,17 +174,6 @@ impl RaftNetworkV2<TypeConfig> for Client {
             .until(|memory| !(memory.is_silent || is_kept && memory.is_kept))
             .await;
         Ok(answer)
-    }
-
-    fn stream_append<'s, S>(
-        &'s mut self,
-        input: S,
-        option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Answer>, RPCError<TypeConfig>>>
-    where
-        S: Stream<Item = Request> + Send + Unpin + 'static,
-    {
-        stream_append_sequential(self, end_when_behind(input), option)
     }
 
     async fn vote(

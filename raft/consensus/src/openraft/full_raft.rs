@@ -15,24 +15,27 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
 use openraft::metrics::RaftServerMetrics;
-use openraft::raft::AppendEntriesResponse;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::TransferLeaderRequest;
 use openraft::raft::VoteRequest;
+use openraft::raft::VoteResponse;
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::type_config::alias::WatchReceiverOf;
-use tokio::task::JoinSet;
+use tokio::sync::watch;
 
 use super::config::config;
 use super::incoming::StagedSnapshot;
 use super::log_store::LogStore;
 use super::network::Network;
+use super::pipeline::last_of;
 use super::state_machine::StateMachine;
 use super::types;
 use super::types::BatchBytes;
 use super::types::Callback;
 use super::types::TypeConfig;
 use super::wire::AppendRequest;
+use super::wire::Appended;
+use super::wire::Candidacy;
 use super::wire::encode_appended;
 use super::wire::encode_vote_response;
 use crate::core::FastAppend;
@@ -50,35 +53,56 @@ use crate::wire;
 #[derive(Clone)]
 pub(crate) struct FullRaft {
     pub(super) raft: Raft<TypeConfig, StateMachine>,
-    /// Aborts the purging task when the last handle is dropped.
-    _purging: Arc<JoinSet<()>>,
+    /// The stored vote at the start. openraft reports it as uncommitted until the leader's first request.
+    start_vote: Option<storage::Vote>,
+    /// Ends the append streams.
+    stopped: watch::Sender<bool>,
+    /// Closes when openraft has dropped the state machine.
+    machine: watch::Receiver<()>,
 }
 
 impl FullRaft {
     /// # Errors
     /// If the group's state cannot be read.
     pub(crate) async fn start(parts: &ReplicaParts, may_campaign: bool) -> io::Result<FullRaft> {
-        let group = parts.group.id().0;
-        let machine = StateMachine::new(parts.load_applier()?)?;
-        let mut config = config(&parts.options, group)?;
-        config.enable_elect = may_campaign;
-        // openraft's own policy asserts that no purge beyond its target is pending, which `purge_through` violates.
-        let keep_entries = std::mem::replace(&mut config.max_in_snapshot_log_to_keep, u64::MAX);
-        config.enable_leader_restore = Some(parts.knowledge().resumes);
-        let network = Network::new(parts);
-        let log = LogStore::new(parts.group.clone());
-        let raft = Raft::new(parts.options.node, Arc::new(config), network, log, machine).await;
-        let raft = raft.map_err(io::Error::other)?;
-        let mut purging = JoinSet::new();
-        purging.spawn(purge_after_snapshots(raft.clone(), keep_entries));
-        Ok(FullRaft {
-            raft,
-            _purging: Arc::new(purging),
-        })
+        let state_machine = StateMachine::new(parts.load_applier()?)?;
+        let config = Arc::new(config(&parts.options, parts.group.id().0)?);
+        let (stopped, machine) = (watch::Sender::new(false), state_machine.watch_drop());
+        let network = Network::new(parts, stopped.subscribe());
+        let log = LogStore::new(parts.group.clone()).without_lease();
+        let start_vote = parts.group.vote();
+        let raft = Raft::new(parts.options.node, config, network, log, state_machine).await;
+        let full_raft = FullRaft {
+            raft: raft.map_err(io::Error::other)?,
+            start_vote,
+            stopped,
+            machine,
+        };
+        if let Some(vote) = start_vote.filter(|_| parts.knowledge().resumes) {
+            full_raft.resume(vote, parts.group.log_state().last).await?;
+        }
+        if may_campaign {
+            full_raft.allow_elections();
+        }
+        Ok(full_raft)
     }
 
+    /// Makes openraft lead the term of `vote`, which this node has led in this process, and so with its whole log.
+    ///
+    /// openraft never resumes a term by itself, but it leads when it accepts a committed vote for its own node. An
+    /// election instead would stall writes, and restart the channel's running jobs.
+    async fn resume(&self, vote: storage::Vote, last: Option<storage::LogId>) -> io::Result<()> {
+        let request = VoteRequest::new(types::vote(vote), last.map(types::log_id));
+        let response = self.raft.vote(request).await;
+        response.map(drop).map_err(io::Error::other)
+    }
+
+    /// Stops openraft. When this returns, it queues no more writes.
     pub(crate) async fn stop(&self) {
         let _ = self.raft.shutdown().await;
+        self.stopped.send_replace(true);
+        // The state machine has a task of its own, which outlives the shutdown while it has entries to apply.
+        let _ = self.machine.clone().changed().await;
     }
 
     pub(crate) async fn initialize(&self, voters: &[NodeId]) -> io::Result<()> {
@@ -87,7 +111,10 @@ impl FullRaft {
     }
 
     pub(crate) fn reports(&self) -> Reports {
-        Reports(self.raft.server_metrics())
+        Reports {
+            metrics: self.raft.server_metrics(),
+            start_vote: self.start_vote,
+        }
     }
 
     /// Returns the last membership in the log. It comes from the same report as the role, so it is never older than
@@ -140,7 +167,7 @@ impl FullRaft {
 
     pub(crate) async fn propose(&self, batch: Bytes, responder: Responder) {
         let callback = Callback::new(move |result| responder.give(proposal(result)));
-        // A stopped replica drops the responder, which answers.
+        // A stopped replica drops the responder, which then reports an unknown outcome.
         let _ = self
             .raft
             .client_write_ff(BatchBytes(batch), Some(callback))
@@ -148,8 +175,12 @@ impl FullRaft {
     }
 
     pub(crate) async fn on_append(&self, request: AppendRequest) -> Result<Bytes, Rejection> {
-        let answer = self.raft.append_entries(request).await;
-        Ok(encode_appended(&answer.map_err(Rejection::of)?))
+        let last = last_of(&request);
+        let result = self.raft.append_entries(request).await;
+        Ok(encode_appended(&Appended::of(
+            &result.map_err(Rejection::of)?,
+            last,
+        )))
     }
 
     pub(crate) async fn on_fast_append(&self, request: &FastAppend) -> Result<Bytes, Rejection> {
@@ -166,30 +197,46 @@ impl FullRaft {
             .await
             .map_err(Rejection::of)?
         {
-            // openraft finds no commit out by itself.
-            AppendEntriesResponse::Success => Ok(LearnsOfCommits::Notified.encode()),
-            _ => Err("this replica's log ends elsewhere".into()),
+            // openraft does not infer the commit index.
+            Ok(_) => Ok(LearnsOfCommits::Notified.encode()),
+            Err(_) => Err("this replica's log ends elsewhere".into()),
         }
     }
 
     pub(crate) async fn on_vote(
         &self,
-        mut request: VoteRequest<TypeConfig>,
+        candidacy: Candidacy,
         ignores_lease: bool,
     ) -> Result<Bytes, Rejection> {
-        self.end_lease_of_candidate(&request).await;
-        request.leadership_transfer |= ignores_lease;
-        let answer = self.raft.vote(request).await.map_err(Rejection::of)?;
-        Ok(encode_vote_response(&answer))
+        self.end_lease_of_candidate(&candidacy.request).await;
+        let response = match candidacy.is_transfer || ignores_lease {
+            true => self.vote_despite_lease(candidacy.request).await?,
+            false => self
+                .raft
+                .vote(candidacy.request)
+                .await
+                .map_err(Rejection::of)?,
+        };
+        Ok(encode_vote_response(&response))
+    }
+
+    /// Handles a vote request as if the current leader had authorized it. Reads do not rely on the lease, so
+    /// ignoring it is safe.
+    async fn vote_despite_lease(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Rejection> {
+        // The reported vote may be outdated.
+        let current = self.raft.with_raft_state(|state| *state.vote_ref()).await;
+        request.leadership_transfer_from = Some(current.map_err(Rejection::of)?);
+        self.raft.vote(request).await.map_err(Rejection::of)
     }
 
     /// Handles a fast-path candidate's request as a Raft vote request, ignoring the leader's lease.
     pub(crate) async fn on_fast_vote(&self, request: &FastVoteRequest) -> Result<(), Rejection> {
         let last = Some(types::log_id(request.last));
-        let mut request = VoteRequest::new(types::vote(request.vote()), last);
-        request.leadership_transfer = true;
-        let response = self.raft.vote(request).await.map_err(Rejection::of)?;
-        match response.vote_granted {
+        let request = VoteRequest::new(types::vote(request.vote()), last);
+        match self.vote_despite_lease(request).await?.vote_granted {
             true => Ok(()),
             false => Err("openraft rejected the vote request".into()),
         }
@@ -202,16 +249,13 @@ impl FullRaft {
             node,
             committed: false,
         });
-        let mut request = VoteRequest::new(vote, last.map(types::log_id));
-        request.leadership_transfer = true;
+        let request = VoteRequest::new(vote, last.map(types::log_id));
         // A stopped replica does not lead.
-        let _ = self.raft.vote(request).await;
+        let _ = self.vote_despite_lease(request).await;
     }
 
-    pub(crate) async fn on_pre_vote(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> Result<Bytes, Rejection> {
+    pub(crate) async fn on_pre_vote(&self, candidacy: Candidacy) -> Result<Bytes, Rejection> {
+        let request = candidacy.request;
         self.end_lease_of_candidate(&request).await;
         let answer = self.raft.pre_vote(request).await.map_err(Rejection::of)?;
         Ok(encode_vote_response(&answer))
@@ -253,35 +297,33 @@ impl FullRaft {
     }
 }
 
-/// Purges all but `keep_entries` of the entries that each new snapshot covers, until the replica stops.
-async fn purge_after_snapshots(raft: Raft<TypeConfig, StateMachine>, keep_entries: u64) {
-    let mut metrics = raft.data_metrics();
-    let mut handled = metrics.borrow_watched().snapshot;
-    while metrics.changed().await.is_ok() {
-        let snapshot = metrics.borrow_watched().snapshot;
-        if std::mem::replace(&mut handled, snapshot) != snapshot
-            && let Some(index) = snapshot.and_then(|last| last.index.checked_sub(keep_entries))
-        {
-            let _ = raft.trigger().purge_log(index).await;
-        }
-    }
+/// openraft's reports of its vote and role.
+pub(crate) struct Reports {
+    metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    start_vote: Option<storage::Vote>,
 }
 
-/// What openraft reports of its vote and its role.
-pub(crate) struct Reports(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
-
 impl Reports {
-    /// False once the replica has stopped.
+    /// Waits for the next report. Returns false once openraft has stopped.
     pub(crate) async fn changed(&mut self) -> bool {
-        self.0.changed().await.is_ok()
+        self.metrics.changed().await.is_ok()
     }
 
     pub(crate) fn view(&self) -> FullRaftView {
-        let metrics = self.0.borrow_watched();
+        let metrics = self.metrics.borrow_watched();
+        let vote = types::stored_vote(&metrics.vote);
+        // Restore the leader that `LogStore::without_lease` hides.
+        let hidden = self.start_vote.filter(|start| {
+            let is_current = (start.term, start.node) == (vote.term, vote.node);
+            is_current && start.committed && !vote.committed && start.node != metrics.id
+        });
+        let leader = hidden.map(|start| start.node).or(metrics.current_leader);
         FullRaftView {
-            vote: types::stored_vote(&metrics.vote),
-            leader: metrics.current_leader,
-            leads: metrics.state == ServerState::Leader,
+            vote: hidden.unwrap_or(vote),
+            leader,
+            // A shutdown is not a change of leader.
+            leads: leader == Some(metrics.id)
+                && matches!(metrics.state, ServerState::Leader | ServerState::Shutdown),
         }
     }
 }
@@ -289,7 +331,7 @@ impl Reports {
 fn proposal(result: ClientWriteResult<TypeConfig>) -> Proposal {
     match result {
         Ok(response) => Ok(response.data.by_part()),
-        // openraft gives this one only before the entry was appended.
+        // openraft returns this error only before the entry was appended.
         Err(ClientWriteError::ForwardToLeader(forward)) => Err(ProposeError::NotLeader {
             leader: forward.leader_id,
         }),

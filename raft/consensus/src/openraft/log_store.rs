@@ -7,6 +7,9 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Bound;
 use std::ops::RangeBounds;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 
 use accord_storage as storage;
 use openraft::LogState;
@@ -23,18 +26,33 @@ use crate::store::completion;
 use crate::write_trace;
 use crate::write_trace::Step;
 
-/// Bytes of entries that one append request to a follower carries at most, unless a single entry is
-/// larger: each group that catches up holds one in memory while it waits for the link.
+/// The maximum payload of an append request, unless a single entry is larger. Each group that catches up a follower
+/// holds one request in memory while it waits for the link.
 const REQUEST_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Clone)]
 pub struct LogStore {
     group: storage::Group,
+    /// Whether the next read of the vote clears its `committed` flag.
+    hides_leader: Arc<AtomicBool>,
 }
 
 impl LogStore {
     pub fn new(group: storage::Group) -> Self {
-        LogStore { group }
+        LogStore {
+            group,
+            hides_leader: Arc::default(),
+        }
+    }
+
+    /// Makes openraft start with an uncommitted vote, as after a crash that lost the flag.
+    ///
+    /// With a committed vote, openraft starts with a full lease for that leader, and rejects candidates until it
+    /// expires. That protects lease reads, which Accord does not use. It would delay every election after a
+    /// restart, a wake-up or a fall back.
+    pub fn without_lease(self) -> Self {
+        self.hides_leader.store(true, Ordering::Relaxed);
+        self
     }
 }
 
@@ -61,17 +79,16 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.read(start, end, REQUEST_BYTES_MAX)?;
-        // A replication stream may be behind a purge. Later entries would leave a gap, so it gets none. It then
-        // sends an empty request, and `end_when_behind` ends it.
-        match entries.first() {
-            Some(first) if first.log_id.index() != start => Ok(Vec::new()),
-            _ => Ok(entries),
-        }
+        // The store returns the first entry whatever its size, so the result is not empty.
+        self.read(start, end, REQUEST_BYTES_MAX)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.group.vote().map(types::vote))
+        let hides_leader = self.hides_leader.swap(false, Ordering::Relaxed);
+        Ok(self.group.vote().map(|mut vote| {
+            vote.committed &= !hides_leader;
+            types::vote(vote)
+        }))
     }
 }
 
@@ -101,8 +118,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let vote = types::stored_vote(vote);
+        // openraft saves the vote that it started with again when it learns that it is committed. Its term and
+        // node are already durable, and the flag need not be.
+        if self.group.vote() == Some(vote) {
+            return Ok(());
+        }
         let (done, written) = completion();
-        self.group.save_vote(types::stored_vote(vote), done);
+        self.group.save_vote(vote, done);
         written.wait().await
     }
 

@@ -3,8 +3,6 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::task::Poll;
-use std::task::ready;
 use std::time::Duration;
 
 use accord_transport::CallError;
@@ -12,6 +10,7 @@ use accord_transport::NodeId;
 use accord_transport::Peer;
 use accord_transport::Traffic;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::Stream;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -28,13 +27,13 @@ use openraft::network::Backoff;
 use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
 use openraft::raft::AppendEntriesRequest;
-use openraft::raft::AppendEntriesResponse;
 use openraft::raft::SnapshotResponse;
 use openraft::raft::TransferLeaderRequest;
 use openraft::raft::TransferLeaderResponse;
 use openraft::raft::VoteRequest;
 use openraft::raft::VoteResponse;
 use openraft::type_config::alias::SnapshotOf;
+use tokio::sync::watch;
 
 use super::pipeline::Answer;
 use super::pipeline::Pipeline;
@@ -50,22 +49,25 @@ use crate::kind;
 use crate::parts::PeerOf;
 use crate::parts::ReplicaParts;
 
-/// Makes the clients of one group.
+/// Creates the clients of one group.
 #[derive(Clone)]
 pub struct Network {
     group: u64,
     overdue_purge: Arc<AtomicU64>,
     copies: Copies,
     peer: PeerOf,
+    /// Set when openraft has stopped.
+    stopped: watch::Receiver<bool>,
 }
 
 impl Network {
-    pub fn new(parts: &ReplicaParts) -> Self {
+    pub fn new(parts: &ReplicaParts, stopped: watch::Receiver<bool>) -> Self {
         Network {
             group: parts.group.id().0,
             overdue_purge: Arc::clone(&parts.overdue_purge),
             copies: parts.copies.clone(),
             peer: Arc::clone(&parts.peer),
+            stopped,
         }
     }
 }
@@ -116,14 +118,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Answer {
         let mut sent = Sent::new(
             self.group,
             &self.peer()?,
             Traffic::Live(self.group),
             request,
         );
-        sent.answer().await.map(Into::into)
+        sent.answer().await
     }
 
     fn stream_append<'s, S>(
@@ -134,21 +136,19 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        // No error before the input is polled: back-off happens only inside the request stream, and
-        // an early error would be retried without a pause.
-        let answers = match self.peer() {
-            Ok(peer) => Pipeline::new(
+        Box::pin(async move {
+            let pipeline = Pipeline::new(
                 self.group,
-                peer,
+                self.peer()?,
                 Arc::clone(&self.network.overdue_purge),
                 self.network.copies.clone(),
-                end_when_behind(input),
-            )
-            .answers()
-            .boxed(),
-            Err(error) => input.take(1).map(move |_| Err(error.clone())).boxed(),
-        };
-        Box::pin(async move { Ok(answers) })
+                input,
+            );
+            // openraft polls a stream to its end even after a shutdown, and holds the group's store meanwhile. A
+            // follower that does not respond would keep the replica from reopening.
+            let stopped = self.network.stopped.wait_for(|stopped| *stopped).map(drop);
+            Ok(pipeline.answers().take_until(stopped).boxed())
+        })
     }
 
     async fn vote(
@@ -156,7 +156,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = wire::encode_vote_request(self.group, &request);
+        let body = wire::encode_vote_request(self.group, &request.into());
         let answer = self.call(kind::VOTE, body, option.soft_ttl()).await?;
         wire::decode_vote_response(&answer).map_err(|error| unreachable(&error.to_string()))
     }
@@ -166,7 +166,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = wire::encode_vote_request(self.group, &request);
+        let body = wire::encode_vote_request(self.group, &request.into());
         let answer = self.call(kind::PRE_VOTE, body, option.soft_ttl()).await?;
         wire::decode_vote_response(&answer).map_err(|error| unreachable(&error.to_string()))
     }
@@ -216,40 +216,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // A dead peer costs three tries a second; a link that comes up again is noticed as soon.
+        // Three attempts per second are cheap, and soon detect a restored link.
         Some(Backoff::new(std::iter::repeat(Duration::from_millis(300))))
     }
 }
 
-/// Ends a stream after an empty request that is behind the commit index, or has none. openraft then starts the next
-/// stream from the follower's current progress.
-///
-/// When a heartbeat shows that a follower has lost its log, openraft may purge the entries that the running stream
-/// needs. That stream then yields empty requests forever, and a follower that has installed a snapshot accepts them.
-/// openraft 0.10.2 ends such a stream itself.
-pub(super) fn end_when_behind(
-    input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
-) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin {
-    let mut input = Some(input);
-    futures_util::stream::poll_fn(move |context| {
-        let Some(requests) = &mut input else {
-            return Poll::Ready(None);
-        };
-        let request = ready!(requests.poll_next_unpin(context));
-        let is_behind = |it: &AppendEntriesRequest<TypeConfig>| {
-            it.entries.is_empty()
-                && (it.leader_commit.is_none() || it.prev_log_id < it.leader_commit)
-        };
-        if request.as_ref().is_some_and(is_behind) {
-            input = None;
-        }
-        Poll::Ready(request)
-    })
-}
-
 pub(super) fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     match error {
-        // Tried again at once, a few times: the follower is there and only this request went wrong.
+        // openraft retries these a few times without a pause, because only one request has failed.
         CallError::Lost | CallError::TimedOut => {
             RPCError::Network(NetworkError::new(&AnyError::error(error)))
         }
@@ -259,7 +233,7 @@ pub(super) fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     }
 }
 
-/// Makes openraft wait before it tries again.
+/// Returns an error that makes openraft back off.
 pub(super) fn unreachable(why: &str) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(why)))
 }

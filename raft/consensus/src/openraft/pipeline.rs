@@ -1,10 +1,10 @@
 //! One stream of openraft's append requests to one follower.
 //!
-//! Requests leave as they come and answers are handed back in order, so a follower's fsync overlaps the next request.
-//! The stream ends at the first answer that is not a full success, since what was sent behind it no longer fits.
+//! Requests are pipelined and responses are returned in order, so a follower's fsync overlaps the next request. The
+//! stream ends at the first response that is not a full success, because the later requests then leave a gap.
 //!
-//! openraft searches for the end of a follower's log by sending entries, most of which are refused or already there.
-//! So before a large request the pipeline asks with empty ones, and sends only what is missing.
+//! openraft searches for the end of a follower's log by sending entries, most of which are rejected or redundant.
+//! Before a large request, the pipeline therefore probes with empty requests, and sends only the missing entries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,9 +17,8 @@ use accord_transport::Traffic;
 use futures_util::Stream;
 use futures_util::StreamExt;
 use openraft::errors::RPCError;
-use openraft::raft::AppendEntriesResponse;
-use openraft::raft::StreamAppendError;
-use openraft::raft::StreamAppendResult;
+use openraft::raft::AppendError;
+use openraft::raft::AppendResult;
 
 use super::network::rpc_error;
 use super::network::unreachable;
@@ -28,21 +27,22 @@ use super::types::TypeConfig;
 use super::types::Vote;
 use super::wire;
 use super::wire::AppendRequest;
+use super::wire::Appended;
 use crate::copies::Copies;
 use crate::kind;
 use crate::kind::REPLICATION_DEADLINE;
 
-/// Requests in flight: enough to cover the delay of a disk and a network, few enough to bound what a broken link
-/// makes the leader send again.
+/// The maximum number of requests in flight. It covers the latency of a disk and a network, and bounds what the
+/// leader resends after a link breaks.
 const REQUESTS_MAX: usize = 32;
-/// Bytes of them.
+/// The maximum total size of the requests in flight.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// A smaller request costs less than the round trip that could save it.
 const UNPROBED_BYTES_MAX: usize = 4 * 1024;
-/// The intervals into which probes divide a request. At most one of them is sent in vain.
+/// The intervals into which probes divide a request. At most one interval is sent needlessly.
 const PROBE_INTERVALS: usize = 16;
 
-pub(super) type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 pub(super) struct Pipeline<S> {
     group: u64,
@@ -53,7 +53,7 @@ pub(super) struct Pipeline<S> {
     /// `None` once it has ended.
     input: Option<S>,
     sent: VecDeque<Sent>,
-    /// The follower has taken entries of this stream, so it needs all that follow.
+    /// Whether the follower has accepted a request of this stream, and so needs all later entries.
     is_matched: bool,
 }
 
@@ -116,7 +116,8 @@ impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
         }
     }
 
-    /// One request may always be in flight. More follow once the follower has taken one, unless the link is congested.
+    /// One request may always be in flight. More follow once the follower has accepted one, unless the link is
+    /// congested.
     fn may_send(&self) -> bool {
         let bytes: usize = self.sent.iter().map(|sent| sent.bytes).sum();
         self.sent.is_empty()
@@ -126,7 +127,7 @@ impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
                 && !self.peer.is_congested()
     }
 
-    /// Sends what the follower lacks of the request. Returns the answer if probes have brought it already.
+    /// Sends the entries that the follower lacks. Returns the response if the probes already determine it.
     async fn send(&mut self, mut request: AppendRequest) -> Option<Answer> {
         let bytes = wire::payload_bytes(&request);
         let is_large = bytes > UNPROBED_BYTES_MAX;
@@ -183,14 +184,14 @@ impl<S: Stream<Item = AppendRequest> + Send + Unpin + 'static> Pipeline<S> {
     }
 }
 
-/// Finds out how many of the request's entries the follower holds at least.
+/// Returns a lower bound on the number of the request's entries that the follower has.
 ///
 /// # Errors
-/// The answer to the request itself, if the follower would not take it.
+/// The response to the request itself, if the follower would reject it.
 async fn probe(group: u64, peer: &Peer, request: &AppendRequest) -> Result<usize, Answer> {
     let count = request.entries.len();
     let points = (0..count).step_by(count.div_ceil(PROBE_INTERVALS));
-    // In the group's flow: behind whatever an earlier stream, or the fast path, still has in flight.
+    // The group's flow orders the probes after the requests of an earlier stream or of the fast path.
     let probes = points.chain([count]).map(|held| {
         let empty = AppendRequest {
             vote: request.vote,
@@ -204,7 +205,7 @@ async fn probe(group: u64, peer: &Peer, request: &AppendRequest) -> Result<usize
     for (held, mut sent) in probes.collect::<Vec<_>>() {
         match sent.answer().await {
             Ok(Ok(matching)) if matching == sent.last => known = held,
-            Ok(Err(StreamAppendError::Conflict(_))) if held > 0 => break,
+            Ok(Err(AppendError::Conflict { .. })) if held > 0 => break,
             answer => return Err(answer),
         }
     }
@@ -228,13 +229,13 @@ pub(super) async fn has_committed_entry(
     matches!(sent.answer().await, Ok(Ok(matching)) if matching == last)
 }
 
-/// The id that precedes the entry at this place of the request.
+/// Returns the log id that precedes the request's entry at offset `place`.
 fn id_before(request: &AppendRequest, place: usize) -> Option<LogId> {
     let before = request.entries[..place].last();
     before.map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-fn last_of(request: &AppendRequest) -> Option<LogId> {
+pub(super) fn last_of(request: &AppendRequest) -> Option<LogId> {
     id_before(request, request.entries.len())
 }
 
@@ -251,15 +252,15 @@ impl Sent {
         }
     }
 
-    /// May be dropped and called again until it has returned.
+    /// Waits for the response. Cancel safe.
     pub(super) async fn answer(&mut self) -> Answer {
         let body = (&mut self.call).await.map_err(rpc_error)?;
         match wire::decode_appended(&body).map_err(|error| unreachable(&error.to_string()))? {
-            AppendEntriesResponse::Success => Ok(Ok(self.last)),
-            AppendEntriesResponse::PartialSuccess(matching) => Ok(Ok(matching)),
-            AppendEntriesResponse::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
-            AppendEntriesResponse::Conflict => match self.prev {
-                Some(prev) => Ok(Err(StreamAppendError::Conflict(prev))),
+            Appended::Success => Ok(Ok(self.last)),
+            Appended::Partial(matching) => Ok(Ok(matching.map(Into::into))),
+            Appended::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
+            Appended::Conflict => match self.prev {
+                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
                 None => Err(unreachable("a conflict at the beginning of the log")),
             },
         }

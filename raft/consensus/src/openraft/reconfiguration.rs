@@ -5,11 +5,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use accord_storage as storage;
 use accord_transport::NodeId;
 use openraft::ChangeMembers;
 use openraft::EmptyNode;
+use openraft::ReadPolicy;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::Precondition;
@@ -18,6 +20,9 @@ use super::FullRaft;
 use super::types;
 use super::types::LogId;
 use crate::membership::Membership;
+
+/// The time that a reconfiguration waits for the leader's blank entry to be committed.
+const BLANK_ENTRY_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReconfigurationError {
@@ -45,6 +50,10 @@ impl Reconfiguration {
     pub(crate) async fn begin(
         full_raft: FullRaft,
     ) -> Result<Reconfiguration, ReconfigurationError> {
+        // A leader that has just fallen back has appended a blank entry, and openraft rejects changes until that is
+        // committed. After a failure here, the first change reports the error.
+        let committed = full_raft.raft.ensure_linearizable(ReadPolicy::ReadIndex);
+        let _ = tokio::time::timeout(BLANK_ENTRY_WAIT_MAX, committed).await;
         let state = full_raft.raft.with_raft_state(|state| {
             let membership = Arc::clone(state.membership_state.effective());
             (state.server_state, *state.vote_ref(), membership)

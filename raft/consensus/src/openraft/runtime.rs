@@ -1,10 +1,9 @@
-//! The runtime that openraft's tasks run on: tokio's, with other sleeps and dice.
+//! The runtime of openraft's tasks: Tokio, with timers aligned to the beat and seeded randomness.
 
 use std::future::Future;
 use std::time::Duration;
 
 use accord_runtime::beat::Beat;
-use accord_runtime::beat::WHEEL_SLOT;
 use accord_runtime::vital;
 use accord_transport::PING_EVERY;
 use openraft::AsyncRuntime;
@@ -14,11 +13,11 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::time::Instant;
 
-/// openraft lets news of writes that have ended gather for so long. tokio makes a millisecond of it, several
-/// times the write itself, so it is no time here.
+/// The time for which openraft batches write completions. Tokio would round it up to a millisecond, which is longer
+/// than a write, so this runtime skips the wait.
 const GATHER: Duration = Duration::from_micros(1);
 
-/// tokio's runtime; election timeouts come from the simulation's seed where there is one.
+/// In the simulation, election timeouts come from the seed.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -47,13 +46,8 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep(duration)
     }
 
-    /// Only openraft's clock, which ticks a few times a second, and its wait for more writes end like this.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let Some(beat) = Beat::process_wide() else {
-            return TokioRuntime::sleep_until(deadline);
-        };
-        let left = deadline - Self::Instant::now();
-        tokio::time::sleep_until(wake_at(beat, Instant::now(), left))
+        tokio::time::sleep_until(aligned(deadline))
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(
@@ -63,11 +57,12 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::timeout(duration, future)
     }
 
+    /// openraft's heartbeat and election timers use this.
     fn timeout_at<R, F: Future<Output = R> + Send>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        tokio::time::timeout_at(aligned(deadline), future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -87,14 +82,19 @@ impl AsyncRuntime for Runtime {
     }
 }
 
-/// When a sleep of this length ends: a long one with the rest of a node's periodic work, up to one
-/// [`PING_EVERY`] late. (Both timers for heartbeats allow for that: `silence` in `hibernation::sweep`, and
-/// openraft's followers, which wait for three times the time of an election.)
+fn aligned(deadline: <Runtime as AsyncRuntime>::Instant) -> Instant {
+    let left = deadline - <Runtime as AsyncRuntime>::Instant::now();
+    let now = Instant::now();
+    Beat::process_wide().map_or(now + left, |beat| wake_at(beat, now, left))
+}
+
+/// Returns the end of a wait. A long wait ends with the node's other periodic work, up to one [`PING_EVERY`] late.
+/// Both timeouts for heartbeats allow for that: hibernation's `silence`, and the lease of openraft's followers.
 fn wake_at(beat: Beat, now: Instant, left: Duration) -> Instant {
     if left <= GATHER {
-        // tokio rounds up to the next millisecond, even if the moment has passed by then.
+        // Tokio rounds up to the next millisecond, even if the moment has passed by then.
         beat.start()
-    } else if left > WHEEL_SLOT {
+    } else if left > PING_EVERY {
         beat.next(PING_EVERY, now + left)
     } else {
         now + left

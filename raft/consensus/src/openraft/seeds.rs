@@ -1,10 +1,9 @@
-//! Writes one sound body of each kind, for the fuzzer to begin with.
+//! Writes one valid body of each kind, as seeds for the fuzzer.
 
 use accord_storage as storage;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
-use openraft::raft::AppendEntriesResponse;
 use openraft::raft::VoteRequest;
 use openraft::raft::VoteResponse;
 
@@ -51,7 +50,7 @@ fn write_seeds() {
     let membership_entry = entry(12, EntryPayload::Membership(membership.clone()));
     let stored = types::StoredMembership::new(Some(id(1, 0)), membership);
     let mut vote_request = VoteRequest::<TypeConfig>::new(vote, Some(id(2, 9)));
-    vote_request.leadership_transfer = true;
+    vote_request.leadership_transfer_from = Some(vote);
     let last = Some((&id(2, 9)).into());
     let group = 7;
     let fast_append = FastAppend {
@@ -77,12 +76,12 @@ fn write_seeds() {
         (
             1,
             "appended",
-            full_raft::encode_appended(&AppendEntriesResponse::PartialSuccess(Some(id(3, 10)))),
+            full_raft::encode_appended(&full_raft::Appended::Partial(Some((&id(3, 10)).into()))),
         ),
         (
             2,
             "vote",
-            full_raft::encode_vote_request(group, &vote_request),
+            full_raft::encode_vote_request(group, &vote_request.into()),
         ),
         (
             3,

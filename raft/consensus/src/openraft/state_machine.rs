@@ -10,6 +10,7 @@ use openraft::storage::ApplyResponder;
 use openraft::storage::EntryResponder;
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::SnapshotOf;
+use tokio::sync::watch;
 
 use super::membership;
 use super::snapshot::SnapshotData;
@@ -28,6 +29,8 @@ use crate::store::completion;
 pub struct StateMachine {
     applier: Applier,
     membership: StoredMembership,
+    /// Never sends. See [`StateMachine::watch_drop`].
+    alive: watch::Sender<()>,
 }
 
 impl StateMachine {
@@ -37,7 +40,13 @@ impl StateMachine {
         Ok(StateMachine {
             membership: membership::load(applier.group())?,
             applier,
+            alive: watch::Sender::new(()),
         })
+    }
+
+    /// Returns a receiver that closes when the state machine is dropped.
+    pub(super) fn watch_drop(&self) -> watch::Receiver<()> {
+        self.alive.subscribe()
     }
 
     async fn apply_some(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
@@ -131,8 +140,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        // The rows are the snapshot: whatever was applied can be sent, so that there is always one
-        // once anything was applied, however far the log is purged.
+        // The applied rows are the snapshot, so one exists however far the log is purged.
         if self.applier.group().applied().is_none() {
             return Ok(None);
         }
@@ -140,8 +148,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// "Building" is taking a view of the rows, which the state machine's own task has done between two
-/// applies, when the membership and the applied mark belong to each other.
+/// Holds a view of the rows. The state machine's task takes it between two applies, so that the membership matches
+/// the applied index.
 pub struct Builder(Option<io::Result<Snapshot>>);
 
 pub(super) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;

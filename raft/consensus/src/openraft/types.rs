@@ -1,4 +1,4 @@
-//! The types that one Raft group is made of, and their form on disk.
+//! openraft's type parameters, and their encoding on disk.
 //!
 //! Leader ids are standard Raft's: at most one leader in a term, so that a log id is (term, index).
 
@@ -23,7 +23,7 @@ use crate::payload::KIND_BLANK;
 use crate::payload::KIND_MEMBERSHIP;
 use crate::proposal::Responses;
 
-/// More bytes than any membership needs: 1,000 voters of 9 bytes each, twice, and learners.
+/// The size limit of an encoded membership. It allows 1,000 voters of 9 bytes each, twice, and learners.
 const MEMBERSHIP_BYTES_MAX: usize = 64 * 1024;
 
 /// The parameters of openraft.
@@ -38,7 +38,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Self::D, Self::NodeId, Self::Node>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, EmptyNode>;
+    type Payload = EntryPayload<Self::D, Membership>;
     type Entry = openraft::impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>
@@ -76,7 +78,7 @@ impl fmt::Display for BatchBytes {
     }
 }
 
-/// Hands a proposal's result over from whichever task has it, without waking another in between.
+/// Delivers a proposal's result on the task that computes it, which saves a wake-up.
 pub struct Callback<T>(Box<dyn FnOnce(T) + Send>);
 
 impl<T> Callback<T> {
@@ -103,7 +105,7 @@ pub fn stored_log_id(id: &LogId) -> storage::LogId {
 }
 
 pub fn committed(term: u64) -> openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig> {
-    // The voted-for node is no part of a committed leader's id in standard Raft.
+    // The voted-for node is not part of a committed leader's id in standard Raft.
     openraft::impls::leader_id_std::LeaderId::new(term, 0).to_committed()
 }
 

@@ -1,4 +1,4 @@
-//! The bytes of openraft's requests and answers.
+//! The wire format of openraft's requests and responses. It does not depend on openraft's version.
 
 use accord_storage as storage;
 use accord_transport::codec;
@@ -6,7 +6,8 @@ use bincode::Decode;
 use bincode::Encode;
 use bytes::Bytes;
 use openraft::raft::AppendEntriesRequest;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
+use openraft::raft::AppendResult;
 use openraft::raft::VoteRequest;
 use openraft::raft::VoteResponse;
 
@@ -51,9 +52,9 @@ pub(super) fn payload_bytes(request: &AppendRequest) -> usize {
     payloads.sum()
 }
 
-/// The answer to an append request of an earlier term than `vote`.
+/// Encodes the rejection of an append request whose term is below that of `vote`.
 pub(crate) fn encode_higher_vote(vote: storage::Vote) -> Bytes {
-    encode_appended(&AppendEntriesResponse::HigherVote(types::vote(vote)))
+    encode_appended(&Appended::HigherVote((&types::vote(vote)).into()))
 }
 
 impl From<&types::Vote> for WireVote {
@@ -108,7 +109,7 @@ struct EntryHeader {
     bytes: u32,
 }
 
-/// The parts of an append request, to be written one after the other.
+/// Encodes an append request as a header followed by the payloads, which are not copied.
 pub fn encode_append(group: u64, request: AppendEntriesRequest<TypeConfig>) -> Vec<Bytes> {
     let mut headers = Vec::with_capacity(request.entries.len());
     let mut parts = Vec::with_capacity(request.entries.len() + 1);
@@ -161,8 +162,7 @@ pub fn decode_append(
     Ok((header.group, request))
 }
 
-/// A log without holes, and terms that only rise: what Raft takes for granted of a leader, and a
-/// broken one must not bring this node down by.
+/// Checks that the indexes are consecutive and the terms never fall. openraft may panic otherwise.
 fn check_order(header: &AppendHeader) -> Result<(), Malformed> {
     let mut next = match header.prev {
         Some(prev) => prev.index.checked_add(1),
@@ -183,33 +183,50 @@ fn check_order(header: &AppendHeader) -> Result<(), Malformed> {
     Ok(())
 }
 
+/// The response to an append request. It omits the log ids that the leader knows from its request.
 #[derive(Encode, Decode)]
-enum WireAppended {
+pub enum Appended {
     Success,
     Partial(Option<WireLogId>),
     Conflict,
     HigherVote(WireVote),
 }
 
-pub fn encode_appended(response: &AppendEntriesResponse<TypeConfig>) -> Bytes {
-    let wire = match response {
-        AppendEntriesResponse::Success => WireAppended::Success,
-        AppendEntriesResponse::PartialSuccess(id) => {
-            WireAppended::Partial(id.as_ref().map(Into::into))
+impl Appended {
+    /// Converts the result of a request whose last log id is `last`.
+    pub(super) fn of(result: &AppendResult<TypeConfig>, last: Option<types::LogId>) -> Appended {
+        match result {
+            Ok(matching) if *matching == last => Appended::Success,
+            Ok(matching) => Appended::Partial(matching.as_ref().map(Into::into)),
+            Err(AppendError::Conflict { .. }) => Appended::Conflict,
+            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote.into()),
         }
-        AppendEntriesResponse::Conflict => WireAppended::Conflict,
-        AppendEntriesResponse::HigherVote(vote) => WireAppended::HigherVote(vote.into()),
-    };
-    codec::encode(&wire).into()
+    }
 }
 
-pub fn decode_appended(body: &[u8]) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
-    Ok(match decode::<WireAppended>(body)? {
-        WireAppended::Success => AppendEntriesResponse::Success,
-        WireAppended::Partial(id) => AppendEntriesResponse::PartialSuccess(id.map(Into::into)),
-        WireAppended::Conflict => AppendEntriesResponse::Conflict,
-        WireAppended::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
-    })
+pub fn encode_appended(response: &Appended) -> Bytes {
+    codec::encode(response).into()
+}
+
+pub fn decode_appended(body: &[u8]) -> Result<Appended, Malformed> {
+    decode(body)
+}
+
+/// A vote or pre-vote request, opaque outside this folder.
+pub struct Candidacy {
+    /// Has no `leadership_transfer_from`, because the wire carries only a flag.
+    pub(super) request: VoteRequest<TypeConfig>,
+    /// Whether a leadership transfer started the election, so that voters ignore their leader's lease.
+    pub(super) is_transfer: bool,
+}
+
+impl From<VoteRequest<TypeConfig>> for Candidacy {
+    fn from(mut request: VoteRequest<TypeConfig>) -> Self {
+        Candidacy {
+            is_transfer: request.leadership_transfer_from.take().is_some(),
+            request,
+        }
+    }
 }
 
 #[derive(Encode, Decode)]
@@ -220,21 +237,23 @@ struct WireVoteRequest {
     transfer: bool,
 }
 
-pub fn encode_vote_request(group: u64, request: &VoteRequest<TypeConfig>) -> Bytes {
+pub fn encode_vote_request(group: u64, candidacy: &Candidacy) -> Bytes {
     codec::encode(&WireVoteRequest {
         group,
-        vote: (&request.vote).into(),
-        last: request.last_log_id.as_ref().map(Into::into),
-        transfer: request.leadership_transfer,
+        vote: (&candidacy.request.vote).into(),
+        last: candidacy.request.last_log_id.as_ref().map(Into::into),
+        transfer: candidacy.is_transfer,
     })
     .into()
 }
 
-pub fn decode_vote_request(body: &[u8]) -> Result<(u64, VoteRequest<TypeConfig>), Malformed> {
+pub fn decode_vote_request(body: &[u8]) -> Result<(u64, Candidacy), Malformed> {
     let wire: WireVoteRequest = decode(body)?;
-    let mut request = VoteRequest::new(wire.vote.into(), wire.last.map(Into::into));
-    request.leadership_transfer = wire.transfer;
-    Ok((wire.group, request))
+    let candidacy = Candidacy {
+        request: VoteRequest::new(wire.vote.into(), wire.last.map(Into::into)),
+        is_transfer: wire.transfer,
+    };
+    Ok((wire.group, candidacy))
 }
 
 #[derive(Encode, Decode)]
@@ -307,6 +326,40 @@ mod tests {
         assert_eq!(back.prev_log_id, request.prev_log_id);
         assert_eq!(back.leader_commit, request.leader_commit);
         assert_eq!(back.entries, request.entries);
+    }
+
+    #[test]
+    fn votes_and_append_responses_keep_their_released_bytes() {
+        let id = types::log_id(storage::LogId { term: 2, index: 9 });
+        let vote = |term, node, committed| {
+            types::vote(storage::Vote {
+                term,
+                node,
+                committed,
+            })
+        };
+        let mut request = VoteRequest::new(vote(4, 3, false), Some(id));
+        let encoded = |request: &VoteRequest<_>| encode_vote_request(7, &request.clone().into());
+        assert_eq!(encoded(&request)[..], [7, 4, 3, 0, 1, 2, 9, 0]);
+        request.leadership_transfer_from = Some(vote(3, 2, true));
+        assert_eq!(encoded(&request)[..], [7, 4, 3, 0, 1, 2, 9, 1]);
+        assert!(
+            decode_vote_request(&encoded(&request))
+                .unwrap()
+                .1
+                .is_transfer
+        );
+
+        let encoded = |result| encode_appended(&Appended::of(&result, Some(id)));
+        let conflict = AppendError::Conflict {
+            log_id: id,
+            hint: Some(openraft::raft::ConflictHint::new(vec![id])),
+        };
+        let higher = AppendError::HigherVote(vote(3, 2, true));
+        assert_eq!(encoded(Ok(Some(id)))[..], [0]);
+        assert_eq!(encoded(Ok(None))[..], [1, 0]);
+        assert_eq!(encoded(Err(conflict))[..], [2]);
+        assert_eq!(encoded(Err(higher))[..], [3, 3, 2, 1]);
     }
 
     proptest! {
