@@ -54,6 +54,8 @@ const RULES: &[Rule] = &[
             "Instant",
             "SystemTime",
             "accord_runtime",
+            "accord_storage",
+            "accord_transport",
             "tokio",
             "async",
             "thread",

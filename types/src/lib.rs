@@ -6,6 +6,9 @@ use std::fmt;
 
 use bytes::Bytes;
 
+/// A node's id, which is the same in every node's configuration.
+pub type NodeId = u64;
+
 /// The id of a Raft group. Group 0 is the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u64);

@@ -86,8 +86,7 @@ pub use stats::{Refused, TransportStats};
 pub use stream::{Duplex, Encryption, Stream};
 pub use window::{Window, WindowLimits};
 
-/// A node's id, which is the same in every node's configuration.
-pub type NodeId = u64;
+pub use accord_types::NodeId;
 
 /// The transport configuration of one node.
 #[derive(Clone, Debug)]

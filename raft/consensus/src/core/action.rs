@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
+use accord_types::Vote;
 
 use super::request::FastAppend;
 use super::request::FastVoteRequest;

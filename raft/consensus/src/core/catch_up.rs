@@ -3,9 +3,9 @@
 //!
 //! All that a lagging follower lacks is of the leader's own term, and is sent exactly once.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
 
 use super::Context;
 use super::action::Action;

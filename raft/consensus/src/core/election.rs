@@ -4,7 +4,7 @@
 //! it must not go on in its term, because its followers may hold entries that its own disk lost. A candidate has one
 //! try; then full Raft elects. The voter's side is in `follower.rs`.
 
-use accord_transport::NodeId;
+use accord_types::NodeId;
 
 use super::Context;
 use super::action::Action;

@@ -1,8 +1,8 @@
 //! A follower takes entries that follow its last one, and votes where all logs end alike. It never truncates.
 
-use accord_storage::LogId;
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::LogId;
+use accord_types::NodeId;
+use accord_types::Vote;
 
 use super::Context;
 use super::action::Action;

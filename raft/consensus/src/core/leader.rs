@@ -1,8 +1,8 @@
 //! A leader appends entries of its own term, and commits those that a majority has on its disks.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
 use bytes::Bytes;
 
 use super::Context;

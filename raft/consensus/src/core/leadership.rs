@@ -1,7 +1,7 @@
 //! Who leads a group, as one replica knows it, on the fast path and with full Raft alike.
 
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::NodeId;
+use accord_types::Vote;
 
 /// The one answer to "who leads?".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

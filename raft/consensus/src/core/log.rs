@@ -1,7 +1,7 @@
 //! How far a replica's log is appended, committed and applied, in any role. None of the three goes back.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
+use accord_types::Entry;
+use accord_types::LogId;
 
 use super::action::Action;
 use super::action::Deferred;

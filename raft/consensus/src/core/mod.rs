@@ -29,8 +29,8 @@ mod request;
 mod tests;
 mod unapplied;
 
-use accord_storage::LogId;
-use accord_transport::NodeId;
+use accord_types::LogId;
+use accord_types::NodeId;
 
 use election::Candidate;
 use follower::Follower;

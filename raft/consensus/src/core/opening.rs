@@ -1,9 +1,9 @@
 //! In which role a replica begins, by what is in its store. This is the only way back from full Raft.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
+use accord_types::Vote;
 
 use super::Core;
 use super::Role;

@@ -1,7 +1,7 @@
 //! The voters' match indexes, and what they commit.
 
-use accord_storage as storage;
-use accord_transport::NodeId;
+use accord_types::LogId;
+use accord_types::NodeId;
 
 use crate::quorum::quorum;
 
@@ -67,7 +67,7 @@ pub(super) fn pair_is_quorum(voters: usize) -> bool {
 pub(super) struct PairTracker {
     decides: bool,
     /// The last entry on this node's disk.
-    own: Option<storage::LogId>,
+    own: Option<LogId>,
     /// The leader's term, and the last index on its disk: an entry of that term, or a committed one.
     leader: (u64, u64),
 }
@@ -87,16 +87,16 @@ impl PairTracker {
     }
 
     /// This node has `last`, and all before it, on its disk.
-    pub(super) fn holds(&mut self, last: storage::LogId) {
+    pub(super) fn holds(&mut self, last: LogId) {
         self.own = self.own.max(Some(last));
     }
 
     /// What is committed for a follower in `term`: at least what is `known` to be.
-    pub(super) fn committed(&self, term: u64, known: storage::LogId) -> storage::LogId {
+    pub(super) fn committed(&self, term: u64, known: LogId) -> LogId {
         let own = self.own.filter(|own| self.decides && own.term == term);
         let index = own.map_or(0, |own| own.index.min(self.leader.1));
         match index > known.index {
-            true => storage::LogId { term, index },
+            true => LogId { term, index },
             false => known,
         }
     }
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_pair_counts_what_both_have_of_the_term() {
-        let id = |term, index| storage::LogId { term, index };
+        let id = |term, index| LogId { term, index };
         let known = id(1, 5);
         let mut pair_tracker = PairTracker::new(3);
         pair_tracker.leader_holds(2, 8);

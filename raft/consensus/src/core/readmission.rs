@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
 
 use super::Context;
 use super::catch_up::Lag;

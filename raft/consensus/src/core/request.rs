@@ -1,9 +1,9 @@
 //! The requests and answers of the fast path. Their bytes are in `wire/fast_path.rs`.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
+use accord_types::Vote;
 use bytes::Bytes;
 
 use crate::payload::BLANK;

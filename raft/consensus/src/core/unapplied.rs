@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use accord_storage as storage;
+use accord_types::Entry;
 
 /// Most of them. A leader has at most a few batches under way, so that more means that something is
 /// wrong.
@@ -14,7 +14,7 @@ pub(super) const BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Those after the last one that was applied, in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Unapplied {
-    entries: VecDeque<storage::Entry>,
+    entries: VecDeque<Entry>,
     bytes: usize,
 }
 
@@ -38,14 +38,14 @@ impl Unapplied {
         self.entries.len() + entries <= ENTRIES_MAX && self.bytes + bytes <= BYTES_MAX
     }
 
-    pub(super) fn push(&mut self, entry: storage::Entry) {
+    pub(super) fn push(&mut self, entry: Entry) {
         self.bytes += entry.payload.len();
         self.entries.push_back(entry);
     }
 
     /// The first ones up to index `upto`, at most so many.
-    pub(super) fn take(&mut self, upto: u64, most: usize) -> Vec<storage::Entry> {
-        let is_due = |entry: &&storage::Entry| entry.log_id.index <= upto;
+    pub(super) fn take(&mut self, upto: u64, most: usize) -> Vec<Entry> {
+        let is_due = |entry: &&Entry| entry.log_id.index <= upto;
         let due = self.entries.iter().take(most).take_while(is_due);
         let (count, bytes) = due.fold((0, 0), |(count, bytes), entry| {
             (count + 1, bytes + entry.payload.len())
@@ -57,11 +57,13 @@ impl Unapplied {
 
 #[cfg(test)]
 mod tests {
+    use accord_types::LogId;
+
     use super::*;
 
-    fn entry(index: u64, bytes: usize) -> storage::Entry {
-        storage::Entry {
-            log_id: storage::LogId { term: 1, index },
+    fn entry(index: u64, bytes: usize) -> Entry {
+        Entry {
+            log_id: LogId { term: 1, index },
             payload: vec![0; bytes].into(),
         }
     }

@@ -8,9 +8,9 @@ mod leadership;
 
 use std::time::Duration;
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::Vote;
 
 use super::*;
 use crate::membership::Membership;

@@ -1,7 +1,7 @@
 //! Membership entries in the model's logs, and the stages of a membership change.
 
-use accord_storage::Entry;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::NodeId;
 use bytes::Bytes;
 
 use super::node_set::NodeSet;

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::Vote;
 
 use super::super::FIRST;
 use super::configuration::Configuration;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
 
 use super::configuration::Configuration;
 use super::node::Node;

@@ -1,9 +1,9 @@
 //! What is on its way between two nodes.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
+use accord_types::Vote;
 
 use crate::core::FastAppend;
 use crate::core::FastVoteRequest;

@@ -1,7 +1,7 @@
 //! One node as a value, and the steps that it can take by itself.
 
-use accord_storage::LogId;
-use accord_transport::NodeId;
+use accord_types::LogId;
+use accord_types::NodeId;
 
 use super::configuration::Configuration;
 use super::disk::Disk;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::hash::Hash;
 use std::hash::Hasher;
 
-use accord_transport::NodeId;
+use accord_types::NodeId;
 
 /// Enough to replace all of three voters.
 pub const NODES_MAX: usize = 6;

@@ -1,7 +1,7 @@
 //! Bugs that the checker must find. The core has no switches for them: a check is taken out by showing the core what
 //! passes it, and the shell breaks what the core relies on.
 
-use accord_storage::Entry;
+use accord_types::Entry;
 
 use super::disk::Completion;
 use super::instance::Instance;

@@ -4,7 +4,7 @@
 //! A read changes no node, and only a read whose index is below the commit index at its start can violate the
 //! invariant. The search therefore starts only such *stale* reads, one in a schedule, and none may be confirmed.
 
-use accord_transport::NodeId;
+use accord_types::NodeId;
 
 use super::configuration::Configuration;
 use super::invariants::Invariant;

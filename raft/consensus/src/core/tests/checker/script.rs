@@ -2,7 +2,7 @@
 //!
 //! A script's steps cost nothing, but each must be a step that the search could take.
 
-use accord_transport::NodeId;
+use accord_types::NodeId;
 
 use super::configuration::Configuration;
 use super::node::Step;

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::hash::BuildHasher;
 
-use accord_transport::NodeId;
+use accord_types::NodeId;
 
 use super::instance::Budget;
 use super::instance::Cost;

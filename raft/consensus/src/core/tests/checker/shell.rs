@@ -1,9 +1,9 @@
 //! What `driver` and `engine` do in the product, on a [`Disk`] and a list of messages: one step of one node.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
+use accord_types::Vote;
 use bytes::Bytes;
 
 use super::super::Given;

@@ -3,10 +3,10 @@
 //! It is here for what it does to the fast path: it takes over a store, deposes leaders, truncates logs, and leaves a
 //! store behind. It is not under test, so a request of its own, the fsync and the answer are one step.
 
-use accord_storage::Entry;
-use accord_storage::LogId;
-use accord_storage::Vote;
-use accord_transport::NodeId;
+use accord_types::Entry;
+use accord_types::LogId;
+use accord_types::NodeId;
+use accord_types::Vote;
 use bytes::Bytes;
 
 use super::super::FIRST;
