@@ -1,8 +1,8 @@
-//! The election in which there is nothing to decide, because all logs end alike.
+//! The fast-path election, which requires that the voters' logs end at the same entry.
 //!
-//! Two nodes become candidates here. One is a follower whose leader is dead. The other is a leader that was restarted:
-//! it must not go on in its term, because its followers may hold entries that its own disk lost. A candidate has one
-//! try; then full Raft elects. The voter's side is in `follower.rs`.
+//! A candidate is either a follower whose leader is dead, or a restarted leader. The latter must not resume its term,
+//! because its followers may hold entries that its own disk lost. A candidate makes one attempt, and then falls back.
+//! The voter's side is in `follower.rs`.
 
 use accord_types::NodeId;
 
@@ -19,16 +19,16 @@ use crate::quorum::quorum;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Candidate {
-    term: u64,
+    pub(super) term: u64,
     was_leader: bool,
     /// Voters that were asked and have not refused, this node included.
     supporters: Vec<NodeId>,
-    /// Those of them that have yet to answer. All are waited for: only a voter that grants becomes a follower.
+    /// The supporters that have not responded. The candidate waits for all, because only those that grant are attached.
     pending: Vec<NodeId>,
 }
 
 impl Candidate {
-    /// Declined unless a majority is there to be asked: the term would rise for nothing.
+    /// Declines unless a majority is reachable, so that the term does not rise needlessly.
     pub(super) fn new(
         follower: &Follower,
         replaces: NodeId,

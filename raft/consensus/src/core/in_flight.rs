@@ -1,18 +1,16 @@
-//! The in-flight window: how much a leader sends a follower ahead of its answers.
+//! The in-flight window: the requests that a leader has sent a follower without a response.
 //!
-//! Without a bound a follower whose disk is slow would make the leader's queue to it, and its own to
-//! its disk, as long as a busy channel likes, since the others commit without it.
+//! The majority commits without a slow follower, so without a bound its queues would grow as fast as the channel.
 
-/// Requests without an answer from which on a follower lags: those of a tenth of a second of a busy
-/// channel, in which an fsync may take that long, and a quarter of what a follower lets wait.
+/// The number of unanswered requests at which a follower starts lagging. It covers an fsync of 100 ms in a busy
+/// channel, and is a quarter of the follower's queue.
 pub(super) const REQUESTS_MAX: usize = 64;
-/// Bytes of them: two of the largest batches.
+/// The same limit in bytes: two of the largest batches.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Requests in flight to a lagging follower: one travels while the other is written.
 const CATCH_UP_REQUESTS_MAX: usize = 2;
 
-/// What a follower has been sent and has not answered. Commit notifications are not counted: there are no
-/// more than two for each entry.
+/// A follower's unanswered requests. Commit notifications are not counted, because each entry causes at most two.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct InFlight {
     requests: usize,
@@ -25,8 +23,11 @@ impl InFlight {
         self.bytes += bytes;
     }
 
-    /// A request of so many bytes that was sent before.
     pub(super) fn answered(&mut self, bytes: usize) {
+        assert!(
+            self.requests > 0 && self.bytes >= bytes,
+            "only a request in flight is answered"
+        );
         self.requests -= 1;
         self.bytes -= bytes;
     }

@@ -28,17 +28,17 @@ pub(super) struct Leader {
     pub(super) quorum_tracker: QuorumTracker,
     pub(super) followers: Vec<Attached>,
     pub(super) detached: Detached,
-    /// Requests without an answer, entries that are not on this node's disk, and the wait for a lull.
+    /// The number of unanswered requests, local writes in flight, and pending [`Deferred::NotifyAll`] timers.
     pub(super) under_way: usize,
-    /// A read on another node waits for the entries up to here.
+    /// The highest index that a read on another node waits for.
     pub(super) awaited: u64,
-    /// [`Deferred::NotifyAll`] is to come.
+    /// Whether a [`Deferred::NotifyAll`] is pending.
     pub(super) awaits_lull: bool,
     /// Whether this leader has appended an entry. Until then, it only assumes that its followers have its log.
     pub(super) has_appended: bool,
 }
 
-/// A follower that gets every entry, at once or from the log.
+/// A follower that receives every entry, either directly or from the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Attached {
     pub(super) node: NodeId,
@@ -112,11 +112,11 @@ impl Leader {
                 self.notify_of_own_disk(last.index, ctx);
                 match commits {
                     true => ctx.actions.push(Action::Defer(Deferred::Durable(last))),
-                    false => self.under_way -= 1,
+                    false => self.finish_operation(),
                 }
             }
             Event::Due(Deferred::Durable(last)) if last.term == self.term => {
-                self.under_way -= 1;
+                self.finish_operation();
                 self.advance(ctx.node, last.index, ctx);
             }
             Event::Answered { by, sent, learns } => self.answered(by, sent, learns, ctx),
@@ -136,12 +136,21 @@ impl Leader {
             _ => return Err(Declined),
         }
         self.request_reads(ctx);
+        assert!(
+            self.followers.len() + self.detached.nodes.len() + 1 == ctx.voters.len(),
+            "every other voter is either attached or detached"
+        );
         Ok(())
     }
 
-    /// Whether anything is under way, or has yet to be sent.
+    /// Whether an operation is in flight or a follower is lagging.
     pub(super) fn is_busy(&self) -> bool {
         self.under_way > 0 || self.lagging().next().is_some()
+    }
+
+    pub(super) fn finish_operation(&mut self) {
+        assert!(self.under_way > 0, "an operation finishes only once");
+        self.under_way -= 1;
     }
 
     pub(super) fn append(&mut self, payload: Bytes, ctx: &mut Context<'_>) {
@@ -154,7 +163,7 @@ impl Leader {
             payload: payload.clone(),
         };
         ctx.log.push(entry.clone());
-        // First: an index that the store refuses may be given away again, and must not be in another log.
+        // Append before sending: an index that the store rejects may be reused, so no other log may have it.
         ctx.actions.push(Action::Append(entry));
         self.under_way += 1;
         self.has_appended = true;
@@ -162,7 +171,7 @@ impl Leader {
         self.send(prev, vec![payload], ctx, Attached::is_current);
     }
 
-    /// Sends some followers the entries after `prev`, and how far this node is.
+    /// Sends the selected followers the entries after `prev`, the commit index and this node's durable index.
     pub(super) fn send(
         &mut self,
         prev: LogId,
@@ -181,13 +190,18 @@ impl Leader {
             durable: self.quorum_tracker.held_by(ctx.node),
             payloads,
         };
-        // A lagging follower would refuse a request that speaks of entries beyond its own.
+        // A lagging follower would reject a request that refers to entries beyond the end of its log.
         if let Some(last) = request.last() {
             request.durable = request.durable.min(last.index);
             if last.index < request.commit.index {
                 request.commit = last;
             }
         }
+        let end = request.last().unwrap_or(prev).index;
+        assert!(
+            request.commit.index.max(request.durable) <= end,
+            "a request refers only to entries that its follower then has"
+        );
         let sent = Sent {
             readmissions: self.detached.readmissions,
             bytes: request.bytes(),
@@ -208,9 +222,11 @@ impl Leader {
     }
 
     fn answered(&mut self, by: NodeId, sent: Sent, learns: LearnsOfCommits, ctx: &mut Context<'_>) {
-        if let Some(follower) = self.complete(by, sent) {
-            follower.commits.answered(learns, sent.upto);
-        }
+        // A response from before a detachment may describe a disk that the follower has lost since.
+        let Some(follower) = self.complete(by, sent) else {
+            return;
+        };
+        follower.commits.answered(learns, sent.upto);
         match sent.upto {
             Some(upto) => self.advance(by, upto, ctx),
             // Answered without an fsync, so it proves nothing about the follower's disk.
@@ -219,16 +235,16 @@ impl Leader {
     }
 
     fn failed(&mut self, to: NodeId, sent: Sent, ctx: &mut Context<'_>) {
-        // What was lost of such a request was sent again at the re-admission.
+        // The re-admission has resent the entries of an outdated request.
         let is_outdated = self.complete(to, sent).is_none() && !self.detached.nodes.contains(&to);
         if !is_outdated && !self.detach(to, ctx) {
             ctx.actions.push(Action::FallBack);
         }
     }
 
-    /// A request has ended. Returns its follower, unless that was detached since.
+    /// Records the end of a request. Returns its follower, unless that was detached after the request was sent.
     fn complete(&mut self, node: NodeId, sent: Sent) -> Option<&mut Attached> {
-        self.under_way -= 1;
+        self.finish_operation();
         let mut followers = self.followers.iter_mut();
         let follower = followers.find(|it| it.node == node && it.since <= sent.readmissions)?;
         if sent.upto.is_some() {
@@ -243,8 +259,10 @@ impl Leader {
         ctx.log.apply_or_defer(ctx.actions);
     }
 
-    /// `node` has the log on its disk up to `index`, an entry of this term. Returns whether that commits anything.
+    /// Records that `node` has the log on disk through `index`, an entry of this term. Returns whether the commit
+    /// index rises.
     fn count(&mut self, node: NodeId, index: u64, ctx: &mut Context<'_>) -> bool {
+        assert!(index <= ctx.log.last.index, "a match index is in the log");
         self.quorum_tracker.holds(node, index);
         ctx.log.commit(LogId {
             term: self.term,

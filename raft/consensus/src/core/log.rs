@@ -1,4 +1,4 @@
-//! How far a replica's log is appended, committed and applied, in any role. None of the three goes back.
+//! A replica's last, committed and applied positions, in any role. None of them falls.
 
 use accord_types::Entry;
 use accord_types::LogId;
@@ -8,19 +8,18 @@ use super::action::Deferred;
 use super::unapplied::Unapplied;
 use crate::payload::ENTRIES_PER_WRITE_MAX;
 
-/// More than this may take half a millisecond to apply, and is left to a task: the caller has requests or answers of
-/// other groups in its hands.
+/// The most that is applied inline. More may take half a millisecond, and would delay the caller's other groups.
 const APPLIED_AT_ONCE_BYTES_MAX: usize = 64 * 1024;
-/// A follower without listeners applies so many entries together, which takes fewer rows than one after the other.
+/// The number of entries that a follower without listeners applies together, which writes fewer rows.
 const APPLIED_TOGETHER_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Log {
-    /// What is queued for the disk included.
+    /// Includes entries that are not durable yet.
     pub(super) last: LogId,
     pub(super) committed: LogId,
     unapplied: Unapplied,
-    /// Rows are on their way to the store, and the next entries must be able to read them.
+    /// Whether rows are being written. The next entries must wait, because they read those rows.
     is_applying: bool,
 }
 
@@ -39,6 +38,10 @@ impl Log {
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
+        assert!(
+            entry.log_id.index == self.last.index + 1,
+            "the log has no gap"
+        );
         self.last = entry.log_id;
         self.unapplied.push(entry);
     }
@@ -60,7 +63,7 @@ impl Log {
         !self.is_applying && !self.is_due()
     }
 
-    /// Whether so little is unapplied that it may wait for more.
+    /// Whether the unapplied entries are few enough to wait for a larger batch.
     pub(super) fn may_gather(&self) -> bool {
         self.unapplied.len() < APPLIED_TOGETHER_MAX && !self.takes_long()
     }
@@ -83,10 +86,24 @@ impl Log {
     }
 
     pub(super) fn applied(&mut self, actions: &mut Vec<Action>) {
+        assert!(self.is_applying, "an apply completes only once");
         self.is_applying = false;
         if self.is_due() {
             actions.push(Action::Defer(Deferred::Apply));
         }
+    }
+
+    /// Asserts that applied <= committed <= last. The decoders reject a request that would violate this.
+    pub(super) fn assert_order(&self) {
+        let applied = self.last.index - self.unapplied.len() as u64;
+        assert!(
+            applied <= self.committed.index,
+            "only committed entries are applied"
+        );
+        assert!(
+            self.committed.index <= self.last.index,
+            "committed entries are in the log"
+        );
     }
 
     pub(super) fn forget_unapplied(&mut self) {

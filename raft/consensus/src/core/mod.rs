@@ -1,4 +1,4 @@
-//! The fast path as a value: what Raft does in a term whose leader is settled (docs/adr/0017, 0033).
+//! The fast path as a pure state machine: Raft within a term that has a stable leader (docs/adr/0017, 0033).
 //!
 //! ```text
 //! leader:    propose ─▶ append and send ─▶ a majority has the entry ─▶ apply ─▶ commit notification
@@ -6,7 +6,7 @@
 //! ```
 //!
 //! [`Core::handle`] takes an [`Event`] and lists [`Action`]s. It makes only the transitions that need no decision.
-//! It declines all else (a gap, a rival, an earlier term), and the replica falls back to full Raft.
+//! It declines any other event (a gap, a rival, an earlier term), and the replica falls back to full Raft.
 //!
 //! There is no store, link, lock, clock or task here, so `tests/checker` can run this very code through every schedule
 //! of a small group.
@@ -64,7 +64,7 @@ pub(crate) struct Core {
     log: Log,
 }
 
-/// A role is only ever left for a later one: a leader does not step down here, it falls back.
+/// A role changes only to a later variant. A leader falls back instead of stepping down.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Role {
     Follower(Follower),
@@ -73,7 +73,7 @@ enum Role {
     Ended,
 }
 
-/// What a role works with while it handles one event.
+/// The state that a role uses while it handles one event.
 struct Context<'a> {
     node: NodeId,
     voters: &'a [NodeId],
@@ -83,11 +83,31 @@ struct Context<'a> {
 }
 
 impl Core {
-    /// Adds to `actions`, which must be carried out in their order before the next event.
+    /// Appends to `actions`, which the caller must execute in order before the next event.
     ///
     /// # Errors
-    /// If the event is not for the fast path in its present role. There are no actions then.
+    /// If the fast path cannot handle the event in its current role. There are no actions then.
     pub(crate) fn handle(
+        &mut self,
+        event: Event<'_>,
+        facts: &dyn Facts,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), Declined> {
+        let before = (actions.len(), self.log.last, self.log.committed);
+        let term = self.term();
+        let handled = self.dispatch(event, facts, actions);
+        match handled {
+            Ok(()) => self.log.assert_order(),
+            Err(Declined) => assert!(
+                before == (actions.len(), self.log.last, self.log.committed),
+                "a declined event has no effect"
+            ),
+        }
+        assert!(self.term() >= term, "the term never falls");
+        handled
+    }
+
+    fn dispatch(
         &mut self,
         event: Event<'_>,
         facts: &dyn Facts,
@@ -118,7 +138,7 @@ impl Core {
         Ok(())
     }
 
-    /// Every later event is declined, so full Raft can have the store.
+    /// Declines all later events, so that full Raft can take over the store.
     pub(crate) fn end(&mut self) {
         self.role = Role::Ended;
         self.log.forget_unapplied();
@@ -132,13 +152,13 @@ impl Core {
         &self.voters
     }
 
-    /// The end of the log, what is queued for the disk included.
+    /// Returns the last index, which may not be durable yet.
     pub(crate) fn last_index(&self) -> u64 {
         self.log.last.index
     }
 
-    /// Whether the replica may hibernate: nothing is under way, and all that it knows to be committed is applied. A
-    /// follower may still lack a commit notification, which opens it again.
+    /// Whether the replica may hibernate: no operation is in flight, and all known commits are applied. A follower
+    /// may still await a commit notification, which reopens it.
     pub(crate) fn is_idle(&self) -> bool {
         let is_done = match &self.role {
             Role::Follower(_) => true,
@@ -185,6 +205,15 @@ impl Core {
         };
         let others = self.voters.iter().filter(|node| **node != self.node);
         others.map(|node| (*node, lag(*node))).collect()
+    }
+
+    fn term(&self) -> Option<u64> {
+        match &self.role {
+            Role::Follower(follower) => Some(follower.vote.term),
+            Role::Candidate(candidate) => Some(candidate.term),
+            Role::Leader(leader) => Some(leader.term),
+            Role::Ended => None,
+        }
     }
 
     fn leader(&self) -> Option<&Leader> {

@@ -1,7 +1,7 @@
 //! Commit notifications: which follower gets the commit index, and when.
 //!
-//! Every entry brings the commit index along. A request of its own goes at once only where listeners wait and the
-//! follower does not find out by itself; else after a lull. A mistake here delays a follower, and loses nothing.
+//! Every entry carries the commit index. A separate request is sent immediately only if the follower has listeners and
+//! cannot infer the commit, and otherwise after a short delay. A mistake here delays a follower but loses no data.
 
 use super::Context;
 use super::action::Action;
@@ -12,16 +12,16 @@ use super::quorum_tracker::pair_is_quorum;
 use super::request::FastAppend;
 use super::request::LearnsOfCommits;
 
-/// What a follower knows of commits, as its leader sees it.
+/// The leader's view of a follower's commit index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CommitView {
     /// The commit index that the follower was sent.
     notified: u64,
     /// The leader's own match index that the follower was sent.
     leader_held: u64,
-    /// The commit index that the follower must have found out by itself.
+    /// The commit index that the follower must have inferred.
     found: u64,
-    /// By its last answer.
+    /// Taken from its last response.
     learns: LearnsOfCommits,
 }
 
@@ -50,7 +50,7 @@ impl CommitView {
                 self.found = self.found.max(upto.min(self.leader_held));
             }
             (LearnsOfCommits::ByItself, None) | (LearnsOfCommits::Later, _) => {}
-            // The follower may have fallen back before it found out.
+            // The follower may have fallen back before it inferred the commit.
             (LearnsOfCommits::Notified, _) => self.found = 0,
         }
     }
@@ -72,7 +72,7 @@ impl CommitView {
 }
 
 impl Leader {
-    /// The commit index may have risen.
+    /// Sends or schedules the notifications for a new commit index.
     pub(super) fn notify_of_commits(&mut self, ctx: &mut Context<'_>) {
         let (committed, awaited) = (ctx.log.committed.index, self.awaited);
         let is_urgent = |it: &Attached| it.is_current() && it.commits.is_urgent(committed, awaited);
@@ -101,7 +101,7 @@ impl Leader {
         }
     }
 
-    /// An answer may have shown that a follower does not find out by itself after all.
+    /// Notifies the followers whose last response shows that they cannot infer the commit index.
     pub(super) fn notify_dependent(&mut self, ctx: &mut Context<'_>) {
         let committed = ctx.log.committed.index;
         self.notify(ctx, |it| {
@@ -116,7 +116,7 @@ impl Leader {
 
     pub(super) fn notify_after_lull(&mut self, ctx: &mut Context<'_>) {
         self.awaits_lull = false;
-        self.under_way -= 1;
+        self.finish_operation();
         let committed = ctx.log.committed.index;
         self.notify(ctx, |it| it.commits.is_behind(committed));
     }

@@ -1,4 +1,4 @@
-//! In which role a replica begins, by what is in its store. This is the only way back from full Raft.
+//! Chooses a replica's role from its stored state, when it opens or returns from full Raft.
 
 use accord_types::Entry;
 use accord_types::LogId;
@@ -15,7 +15,7 @@ use super::log::Log;
 use crate::membership::Membership;
 use crate::payload::is_plain;
 
-/// What a replica finds in its store.
+/// A replica's stored state.
 pub(crate) struct Stored {
     /// The last applied membership.
     pub(crate) membership: Membership,
@@ -27,17 +27,17 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// A leader would have to find out which followers hold the entries that it has not applied.
+    /// Whether a leader is known. If it is this node, its log must be applied, because it knows no match indexes.
     pub(crate) fn is_settled(&self, node: NodeId) -> bool {
         self.vote.committed && (self.vote.node != node || self.applied == self.last)
     }
 }
 
 impl Core {
-    /// None if the replica needs full Raft.
+    /// Returns `None` if the replica needs full Raft.
     ///
-    /// `may_resume`: if the vote is this node's own, it has led that term in this very process, and so has its whole
-    /// log. Else see [`Core::must_campaign`].
+    /// `may_resume` means that this process has led the term of the stored vote, and so has its whole log. Otherwise
+    /// see [`Core::must_campaign`].
     pub(crate) fn open(
         node: NodeId,
         stored: Stored,
@@ -55,11 +55,16 @@ impl Core {
         let voters = membership.voters().to_vec();
         let is_voter = voters.contains(&node) && voters.len() <= Recipients::VOTERS_MAX;
         let mut log = Log::new(applied);
-        // An unapplied membership entry is already in effect. It ends this prefix, so the replica is declined.
-        let plain = unapplied
-            .into_iter()
-            .take_while(|entry| is_plain(&entry.payload));
-        plain.for_each(|entry| log.push(entry));
+        // An unapplied membership entry is already in effect. It ends this prefix, as a gap does, so the replica
+        // is declined.
+        for entry in unapplied {
+            if !is_plain(&entry.payload)
+                || Some(entry.log_id.index) != log.last.index.checked_add(1)
+            {
+                break;
+            }
+            log.push(entry);
+        }
         if !membership.is_single() || !is_voter || !is_settled || log.last != last {
             return None;
         }

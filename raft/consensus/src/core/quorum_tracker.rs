@@ -1,13 +1,12 @@
-//! The voters' match indexes, and what they commit.
+//! The voters' match indexes, and the commit index that follows from them.
 
 use accord_types::LogId;
 use accord_types::NodeId;
 
 use crate::quorum::quorum;
 
-/// What each voter is known to have on its disk, in one term. Invariants: the committed index never
-/// goes back, and a majority of the voters has everything up to it. The voters are those of one
-/// configuration: a joint one, in which two majorities decide, is openraft's to see through.
+/// The match indexes of one term and one voter set. The commit index never falls, and rises only to an index that a
+/// majority has on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct QuorumTracker {
     /// Every voter, this node included, with the index of the last entry that it holds.
@@ -16,8 +15,7 @@ pub(super) struct QuorumTracker {
 }
 
 impl QuorumTracker {
-    /// All voters are counted as holding what is committed already: a majority does, and entries of
-    /// this term are only counted once a voter has said so.
+    /// Starts every voter at the commit index. That commits nothing new, and later entries need an acknowledgement.
     pub(super) fn new(voters: &[NodeId], committed: u64) -> Self {
         QuorumTracker {
             durable: voters.iter().map(|node| (*node, committed)).collect(),
@@ -29,21 +27,27 @@ impl QuorumTracker {
         self.committed
     }
 
-    /// Up to where `node` is known to hold the log.
+    /// Returns the match index of `node`.
     pub(super) fn held_by(&self, node: NodeId) -> u64 {
         let mut voters = self.durable.iter();
         let voter = voters.find(|(voter, _)| *voter == node);
         voter.map_or(0, |(_, durable)| *durable)
     }
 
-    /// `node` holds all entries up to `index`, which is one of this term. Answers from nodes that do
-    /// not vote count for nothing.
+    /// Lowers the match index of `node`, whose log ends at `index`.
+    pub(super) fn holds_at_most(&mut self, node: NodeId, index: u64) {
+        if let Some((_, durable)) = self.durable.iter_mut().find(|(voter, _)| *voter == node) {
+            *durable = index.min(*durable);
+        }
+    }
+
+    /// Records that `node` has the log on disk through `index`, an entry of this term. Ignores a non-voter.
     pub(super) fn holds(&mut self, node: NodeId, index: u64) {
         let Some((_, durable)) = self.durable.iter_mut().find(|(voter, _)| *voter == node) else {
             return;
         };
         *durable = index.max(*durable);
-        // Without a list of its own: there are few voters, and this is done for every answer.
+        // Quadratic, to avoid an allocation for each response. There are few voters.
         let is_held = |upto: &u64| {
             let holding = self.durable.iter().filter(|(_, durable)| durable >= upto);
             holding.count() >= quorum(self.durable.len())
@@ -59,8 +63,8 @@ pub(super) fn pair_is_quorum(voters: usize) -> bool {
     quorum(voters) <= 2
 }
 
-/// What a follower finds out by itself: where two voters are a majority, all is committed that both its
-/// leader and it have on their disks. It then need not wait for a commit notification.
+/// Infers the commit index on a follower. Where two voters are a majority, an entry is committed once the leader and
+/// this follower have it on disk, so the follower need not wait for a commit notification.
 ///
 /// As in [`QuorumTracker`], only entries of the leader's own term are counted (Raft, section 5.4.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -81,17 +85,17 @@ impl PairTracker {
         }
     }
 
-    /// The leader whose request is taken has this much on its disk. A request that was overtaken says less.
+    /// Records the leader's durable index from an accepted request. A delayed request cannot lower it.
     pub(super) fn leader_holds(&mut self, term: u64, index: u64) {
         self.leader = self.leader.max((term, index));
     }
 
-    /// This node has `last`, and all before it, on its disk.
+    /// Records that this node has the log on disk through `last`.
     pub(super) fn holds(&mut self, last: LogId) {
         self.own = self.own.max(Some(last));
     }
 
-    /// What is committed for a follower in `term`: at least what is `known` to be.
+    /// Returns the last committed entry for a follower in `term`, which is at least `known`.
     pub(super) fn committed(&self, term: u64, known: LogId) -> LogId {
         let own = self.own.filter(|own| self.decides && own.term == term);
         let index = own.map_or(0, |own| own.index.min(self.leader.1));

@@ -1,5 +1,5 @@
-//! A follower whose node is gone is detached: it gets no more entries, so it cannot find a gap either. When the node
-//! is back and its log is the beginning of the leader's, it is re-admitted, and catches up as a lagging follower.
+//! Detaches and re-admits followers. A follower whose node is down is detached: it receives no entries, so it cannot
+//! find a gap. If its log is a prefix of the leader's when it returns, it is re-admitted as a lagging follower.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use super::leader::Attached;
 use super::leader::Leader;
 use crate::quorum::quorum;
 
-/// How long a node may be back before full Raft takes it in. Hundreds of groups may have to re-admit it, each in its
-/// turn.
+/// The time after a node's return at which a leader that has not re-admitted it falls back. Hundreds of groups may
+/// be queued for re-admission.
 pub(super) const READMITTED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -34,7 +34,7 @@ impl Detached {
     }
 }
 
-/// What a detached follower may have missed.
+/// The position of a detached follower, and the leader's log at that position.
 #[derive(Debug)]
 pub(crate) struct Missed {
     /// The end of the follower's log.
@@ -62,8 +62,8 @@ impl Missed {
 }
 
 impl Leader {
-    /// A request to `node` has failed. Returns whether the leader goes on without it: the node is gone, and the others
-    /// are a majority. One that is back by now may have missed its re-admission.
+    /// Handles a failed request to `node`. Returns whether the leader continues without it, because the node is down
+    /// and the others are a majority. A node that has already returned may have missed its re-admission.
     pub(super) fn detach(&mut self, node: NodeId, ctx: &Context<'_>) -> bool {
         if ctx.facts.takes_part(node) {
             return false;
@@ -92,6 +92,8 @@ impl Leader {
         if !has_missed && !ctx.log.is_committed() {
             return Err(Declined);
         }
+        // The follower may have lost entries that it has acknowledged.
+        self.quorum_tracker.holds_at_most(node, missed.after.index);
         self.detached.nodes.swap_remove(place);
         self.detached.back_since = None;
         self.detached.readmissions += 1;

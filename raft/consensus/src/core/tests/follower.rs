@@ -117,3 +117,16 @@ fn learners_and_joint_configurations_are_left_to_full_raft() {
         }
     }
 }
+
+#[test]
+fn a_repeated_entry_is_not_acknowledged_although_it_is_committed() {
+    let mut replica = Replica::open(2, &VOTERS);
+    let committed = FastAppend {
+        commit: id(1, 1),
+        ..request(1, 1, FIRST, 1)
+    };
+    replica.takes(Event::Append(&committed));
+    assert_eq!(replica.core.log.committed, id(1, 1));
+    // Its fsync is still pending. Full Raft starts only after it, and then responds.
+    replica.declines(Event::Append(&committed));
+}

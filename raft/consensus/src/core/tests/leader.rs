@@ -241,3 +241,75 @@ fn a_follower_that_is_back_and_not_readmitted_is_left_to_full_raft() {
     leader.facts.now += readmission::READMITTED_WITHIN;
     leader.declines(Event::Propose(&BLANK));
 }
+
+/// Re-admits node 2 with an empty log.
+fn readmit_emptied(leader: &mut Replica) {
+    let missed = &Missed {
+        after: FIRST,
+        entries: vec![entry(FIRST), entry(id(1, 1))],
+        purged: None,
+    };
+    leader.takes(Event::Readmit { node: 2, missed });
+}
+
+#[test]
+fn an_acknowledgement_does_not_count_after_the_follower_has_lost_the_entry() {
+    for arrives_late in [false, true] {
+        let mut leader = Replica::open(1, &VOTERS);
+        let (first, second) = (leader.propose(), leader.propose());
+        if !arrives_late {
+            leader.takes(answered(2, first, Later));
+        }
+        leader.facts.down = vec![2];
+        leader.takes(Event::Failed {
+            to: 2,
+            sent: second,
+        });
+        leader.facts.down.clear();
+        readmit_emptied(&mut leader);
+        if arrives_late {
+            leader.takes(answered(2, first, Later));
+        }
+        leader.takes(Event::Durable(id(1, 1)));
+        assert_eq!(leader.core.log.committed, FIRST, "only one disk has it");
+        leader.takes(answered(3, first, Later));
+        assert_eq!(leader.core.log.committed, id(1, 1));
+    }
+}
+
+#[test]
+fn a_pending_catch_up_never_sends_the_commit_index_of_a_later_term() {
+    let (mut leader, _) = with_detached();
+    readmit_emptied(&mut leader);
+    let read = Event::Read {
+        node: 2,
+        after: FIRST,
+        entries: &[entry(id(1, 1))],
+    };
+    // The successor has committed another entry at index 1. Only full Raft may learn that.
+    leader.declines(Event::Append(&FastAppend {
+        commit: id(2, 1),
+        ..request(3, 2, FIRST, 1)
+    }));
+    let mut fallen_back = Replica {
+        core: leader.core.clone(),
+        facts: Given::default(),
+    };
+    fallen_back.core.end();
+    fallen_back.declines(read);
+
+    let actions = leader.takes(read);
+    let [Action::Send { request, .. }, ..] = &actions[..] else {
+        panic!("{actions:?}");
+    };
+    assert_eq!((request.term, request.commit), (1, FIRST));
+}
+
+#[test]
+fn a_response_that_waited_for_no_fsync_commits_nothing() {
+    let (mut leader, sent) = with_entry();
+    leader.takes(answered(2, NOTIFICATION, ByItself));
+    assert_eq!(leader.core.log.committed, FIRST);
+    leader.takes(answered(2, sent, ByItself));
+    assert_eq!(leader.core.log.committed, id(1, 1));
+}
