@@ -1,6 +1,7 @@
 //! Channels replicate without openraft, from their first message on and when
 //! they woke, and turn to it when anything happens that needs more.
 
+mod busy;
 mod disabled;
 mod write_trace;
 

@@ -50,7 +50,7 @@ use crate::proposal::ProposeError;
 use crate::proposal::Responder;
 use crate::wire;
 
-/// How long a read waits for entries that should be on their way before it has the leader send them again.
+/// The time that a read waits for missing entries before it asks the leader to resend them.
 pub const OVERDUE_AFTER: Duration = Duration::from_millis(250);
 
 /// With full Raft, a follower that keeps up lacks no more entries than this.
@@ -67,7 +67,7 @@ pub struct Consensus {
     incoming: IncomingSnapshot,
 }
 
-/// What this node asks of the replica.
+/// Requests from this node.
 impl Consensus {
     /// # Errors
     /// If the group's state cannot be read.
@@ -109,7 +109,7 @@ impl Consensus {
         self.engine.fall_back(reason).await.map(drop)
     }
 
-    /// As [`Consensus::fall_back`], because a follower lacks entries. Not while they are on their way: they
+    /// Like [`Consensus::fall_back`], because a follower lacks entries. Does nothing while they are in flight: they
     /// arrive, or their request fails and the leader falls back then.
     ///
     /// # Errors
@@ -126,7 +126,18 @@ impl Consensus {
     }
 
     pub fn is_on_fast_path(&self) -> bool {
-        self.engine.fast_path().is_some()
+        self.engine.parts.knowledge().is_on_fast_path
+    }
+
+    /// Whether this node leads on full Raft, and an attempt to return to the fast path is due.
+    pub fn may_return_as_leader(&self) -> bool {
+        self.engine.may_return_as_leader()
+    }
+
+    /// Tries to return this leader to the fast path, in its term. Proposals wait meanwhile, usually for one commit. The
+    /// leader stays on full Raft unless all voters store its whole log soon.
+    pub async fn return_as_leader(&self) {
+        self.engine.return_as_leader().await;
     }
 
     /// Whether this is a channel's replica on a node with `fast_path = false`. Its leader may still use the fast path,
@@ -187,14 +198,14 @@ impl Consensus {
         self.engine.leader_changes()
     }
 
-    /// The leader of this replica's vote seems not to lead any more: it is [`Leadership::FromDisk`] again.
+    /// Marks the leader of this replica's vote as [`Leadership::FromDisk`], because it may have been deposed.
     pub fn doubt_leader(&self) {
         self.engine
             .parts
             .learn(|knowledge| knowledge.is_confirmed = false);
     }
 
-    /// The leader of this replica's vote has acted as one: it is [`Leadership::Confirmed`].
+    /// Marks the leader of this replica's vote as [`Leadership::Confirmed`], because it has acted as the leader.
     pub fn confirm_leader(&self) {
         self.engine
             .parts
@@ -219,7 +230,7 @@ impl Consensus {
         self.engine.parts.published.computed_next()
     }
 
-    /// What the group has yet to do, by rows that can be read here.
+    /// Returns the group's pending work, according to the applied rows.
     pub fn agenda_summary(&self) -> AgendaSummary {
         self.engine.parts.published.agenda_summary()
     }
@@ -228,12 +239,12 @@ impl Consensus {
         &self.engine.parts.group
     }
 
-    /// The highest term that is known here, on the disk or on the way there.
+    /// Returns the highest known term, which may not be durable yet.
     pub fn term(&self) -> u64 {
         self.group().vote().map_or(0, |vote| vote.term)
     }
 
-    /// A follower whose position is that of its leader has caught up.
+    /// Returns the vote and the end of the log. A follower has caught up if they equal its leader's.
     pub fn place(&self) -> Option<LeaderPosition> {
         let vote = self.group().vote()?;
         let last = self.group().log_state().last?;
@@ -249,7 +260,7 @@ impl Consensus {
         self.group().log_state().last == self.group().applied()
     }
 
-    /// Whether the replica is on the fast path, and nothing is under way.
+    /// Whether the replica is on the fast path, and no operation is in flight.
     pub fn is_idle(&self) -> bool {
         self.engine
             .fast_path()
@@ -298,10 +309,11 @@ impl Consensus {
         }
     }
 
-    /// Enqueues a batch; `done` is called with what it came to, from whichever task knows it. The batch is
-    /// refused while the replica falls back: that may take longer than its clients wait.
+    /// Enqueues a batch, and calls `done` with its outcome, on any task. Waits briefly while the leader returns to the
+    /// fast path. Rejects the batch during a fall back, which may take longer than its clients wait.
     pub async fn propose(&self, batch: Bytes, done: impl FnOnce(Proposal) + Send + 'static) {
         let mut responder = Responder::new(done);
+        let _admitted = self.engine.admit_proposal().await;
         if let Some(driver) = self.engine.leading() {
             match driver.propose(&batch, responder) {
                 Ok(()) => return,
@@ -316,14 +328,14 @@ impl Consensus {
         raft.propose(batch, responder).await;
     }
 
-    /// Applies what is known to be committed, which may have waited for more.
+    /// Applies the committed entries that were waiting for a larger batch.
     pub fn settle(&self) {
         if let Some(driver) = self.engine.fast_path() {
             driver.handle(Event::Due(Deferred::Apply));
         }
     }
 
-    /// A read on another node waits for all that is in the log now.
+    /// Sends followers the commit index without delay, because a read on another node waits for the current log.
     pub fn flush_commit_index(&self) {
         if let Some(driver) = self.engine.leading() {
             driver.handle(Event::FlushCommitIndex);
@@ -346,8 +358,8 @@ impl Consensus {
         (self.is_on_fast_path() || last.term == term).then_some((term, last.index))
     }
 
-    /// Takes the place of a leader that a majority sees `dead`, on the fast path: true if that is
-    /// done. It is not where the replicas have anything to decide.
+    /// Campaigns on the fast path to replace a leader that a majority sees `dead`. Returns whether this node has
+    /// won, which requires equal logs.
     pub async fn replace_dead_leader(&self, dead: NodeId) -> bool {
         self.engine.replace_dead_leader(dead).await
     }
@@ -361,7 +373,7 @@ impl Consensus {
         }
     }
 
-    /// From now on the replica campaigns when its election timeout ends.
+    /// Lets the replica campaign when its election timeout expires.
     pub fn allow_elections(&self) {
         // A replica that may not campaign has run full Raft since it was opened.
         if let Some(raft) = self.engine.full_raft() {
@@ -418,9 +430,9 @@ impl Consensus {
     }
 }
 
-/// What other replicas ask of it.
+/// Requests from other replicas.
 impl Consensus {
-    /// Takes what a fast-path leader sends, in order of calls, and answers it when it is on the disk.
+    /// Accepts a fast-path leader's request, in call order, and responds once its entries are durable.
     /// `hold` is kept until then.
     ///
     /// # Errors
@@ -446,7 +458,17 @@ impl Consensus {
         Ok(())
     }
 
-    /// Has full Raft take what a fast-path leader sends.
+    /// Whether this replica follows a fast-path leader on full Raft, and an attempt to return is due.
+    pub fn may_return_as_follower(&self, request: &FastAppend) -> bool {
+        self.engine.may_return_as_follower(request)
+    }
+
+    /// Tries to return to the fast path before `request` is handled. All earlier requests must have been answered.
+    pub async fn return_as_follower(&self, request: &FastAppend) {
+        self.engine.return_as_follower(request).await;
+    }
+
+    /// Passes a fast-path leader's request to full Raft.
     ///
     /// # Errors
     /// If the replica has stopped, or its log ends elsewhere.
@@ -454,19 +476,19 @@ impl Consensus {
         if self.vote_above(request.term).is_some() {
             return Err("a later term has begun".into());
         }
-        let raft = self
-            .full_raft("the fast path declined an append request")
-            .await?;
+        let reason = "the fast path declined an append request";
+        let raft = self.engine.fall_back_to_append(reason).await;
+        let raft = raft.map_err(Rejection::of)?;
         let response = raft.on_fast_append(request).await?;
         self.confirm_leader();
         Ok(response)
     }
 
-    /// Gives a candidate this follower's vote for a later term; the answer is due when this resolves.
+    /// Grants a fast-path candidate this follower's vote, and returns once the vote is durable.
     /// `is_dead`: whether this node sees the process of a node dead.
     ///
     /// # Errors
-    /// If that is not for the fast path to do.
+    /// If the election needs full Raft.
     pub async fn on_fast_vote(
         &self,
         request: FastVoteRequest,
@@ -494,8 +516,9 @@ impl Consensus {
         if term_of(&request) >= self.term() {
             self.confirm_leader();
         }
-        let raft = self.full_raft("the leader uses openraft").await?;
-        raft.on_append(request).await
+        let reason = "the leader uses openraft";
+        let raft = self.engine.fall_back_to_append(reason).await;
+        raft.map_err(Rejection::of)?.on_append(request).await
     }
 
     /// `leader_dead`: this node sees the process of the leader that it last knew dead, so that
@@ -569,8 +592,8 @@ impl Consensus {
         Ok(Bytes::new())
     }
 
-    /// The vote of a fast-path replica, if it is of a later term. A deposed leader's request is refused by it alone:
-    /// that changes nothing, so it needs no full Raft.
+    /// Returns the vote of a fast-path replica, if it is of a later term. That is enough to reject a deposed leader's
+    /// request without a fall back.
     fn vote_above(&self, term: u64) -> Option<storage::Vote> {
         let vote = self.group().vote();
         vote.filter(|vote| vote.term > term && self.is_on_fast_path())
@@ -749,6 +772,124 @@ mod tests {
             }
         );
         assert!(!consensus.is_on_fast_path());
+        consensus.stop().await;
+    }
+
+    /// Opens a group of one voter, and waits until it leads on full Raft.
+    async fn lead_alone_on_full_raft(store: &Store) -> Consensus {
+        let consensus = open_with(store, [NODE; 3], true).await;
+        consensus.fall_back().await.unwrap();
+        wait_until_leading(&consensus).await;
+        consensus
+    }
+
+    const LEADING: Leadership = Leadership::ThisNode {
+        node: NODE,
+        term: 1,
+    };
+
+    async fn wait_until_leading(consensus: &Consensus) {
+        let mut changes = consensus.leader_changes();
+        while changes.leadership() != LEADING {
+            assert_eq!(consensus.term(), 1, "there is no election");
+            assert!(changes.changed().await);
+        }
+    }
+
+    async fn wait_until(condition: impl Fn() -> bool) {
+        while !condition() {
+            pause(Duration::from_millis(10)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_leader_keeps_its_term_through_fall_backs_and_returns() {
+        let (_dir, store) = store();
+        let consensus = lead_alone_on_full_raft(&store).await;
+        let mut changes = consensus.leader_changes();
+        let watching = async {
+            while changes.changed().await {
+                assert_eq!(changes.leadership(), LEADING);
+            }
+        };
+        let returning = async {
+            while !consensus.is_on_fast_path() {
+                wait_until(|| consensus.may_return_as_leader()).await;
+                consensus.return_as_leader().await;
+                wait_until(|| !consensus.engine.state().is_switching()).await;
+            }
+        };
+        tokio::select! {
+            () = watching => panic!("a return is not a stop"),
+            () = returning => {}
+        }
+        assert!(consensus.is_settled());
+        consensus.fall_back().await.unwrap();
+        wait_until_leading(&consensus).await;
+        consensus.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_follower_returns_for_a_request_that_continues_its_log() {
+        let (_dir, store) = store();
+        let consensus = open(&store, [2, NODE, 3]).await;
+        consensus.fall_back().await.unwrap();
+        let first = storage::LogId { term: 0, index: 0 };
+        let request = |leader, prev| FastAppend {
+            leader,
+            term: 1,
+            prev,
+            commit: first,
+            durable: 0,
+            payloads: Vec::new(),
+        };
+        let next = request(2, first);
+        wait_until(|| consensus.may_return_as_follower(&next)).await;
+        assert!(!consensus.may_return_as_follower(&request(3, first)));
+        let gap = request(2, storage::LogId { term: 1, index: 1 });
+        consensus.return_as_follower(&gap).await;
+        assert!(consensus.is_on_full_raft());
+
+        wait_until(|| consensus.may_return_as_follower(&next)).await;
+        let mut returning = Box::pin(consensus.return_as_follower(&next));
+        assert!(returning.as_mut().now_or_never().is_none());
+        assert_eq!(consensus.engine.state(), State::Returning);
+        consensus.fall_back().await.unwrap();
+        returning.await;
+        assert!(consensus.is_on_full_raft(), "a fall back outranks a return");
+
+        wait_until(|| consensus.may_return_as_follower(&next)).await;
+        consensus.return_as_follower(&next).await;
+        assert!(consensus.is_on_fast_path());
+        let leader = Leadership::Confirmed { node: 2, term: 1 };
+        assert_eq!(consensus.leadership(), leader);
+        consensus.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_follower_has_no_lease_before_its_leaders_first_request() {
+        let (_dir, store) = store();
+        let consensus = open(&store, [2, NODE, 3]).await;
+        // The group, a vote for node 3 in term 2, the first log id, and the transfer flag.
+        let request = |is_transfer| [7, 2, 3, 0, 1, 0, 0, u8::from(is_transfer)];
+        let is_granted = |response: Result<Bytes, Rejection>| response.unwrap().last() == Some(&1);
+        assert!(is_granted(consensus.on_pre_vote(&request(false)).await));
+        let leader = Leadership::FromDisk { node: 2, term: 1 };
+        assert_eq!(consensus.leadership(), leader);
+
+        let first = storage::LogId { term: 0, index: 0 };
+        let contact = FastAppend {
+            leader: 2,
+            term: 1,
+            prev: first,
+            commit: first,
+            durable: 0,
+            payloads: Vec::new(),
+        };
+        consensus.on_fast_append(&contact).await.unwrap();
+        assert!(!is_granted(consensus.on_pre_vote(&request(false)).await));
+        assert!(!is_granted(consensus.on_vote(&request(false), false).await));
+        assert!(is_granted(consensus.on_vote(&request(true), false).await));
         consensus.stop().await;
     }
 }

@@ -1,8 +1,8 @@
-//! Carries out the actions of the [`Core`]: store, links, state machine, timers. It decides nothing of Raft.
+//! Executes the actions of the [`Core`] on the store, the links, the state machine and timers. It makes no decisions.
 //!
-//! There is no task while nothing is under way. The thread that has an event (the lane, a link's reader, the store's
-//! writer) takes the lock, and carries the actions out before it lets go. So requests leave in the order of the log,
-//! and after [`Driver::end`] full Raft finds in the store all that the fast path has promised.
+//! An idle replica has no task. The thread that has an event (the lane, a link's reader or the store's writer) takes
+//! the lock, and executes the actions before it releases the lock. Requests are therefore sent in log order, and after
+//! [`Driver::end`] the store has everything that the fast path has promised.
 
 mod actions;
 mod catch_up;
@@ -37,6 +37,7 @@ use crate::core::LearnsOfCommits;
 use crate::core::Stored;
 use crate::engine_state::Trigger;
 use crate::membership::Membership;
+use crate::openraft::membership;
 use crate::parts::ReplicaParts;
 use crate::proposal::Responder;
 use crate::store::Written;
@@ -44,16 +45,16 @@ use crate::store::completion;
 use crate::store::purge;
 use environment::Environment;
 
-/// Most entries that are read into memory to open a replica, or for one request to a lagging follower.
+/// The maximum number of entries read to open a replica, or for one request to a lagging follower.
 const READ_ENTRIES_MAX: u64 = 256;
-/// Bytes of them at an opening, which a few large batches are soon.
+/// The maximum size of the entries read to open a replica: a few large batches.
 const UNAPPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(crate) struct Driver {
     parts: Arc<ReplicaParts>,
     environment: Environment,
     locked: Mutex<Locked>,
-    /// The store's writer is a thread without one.
+    /// Needed because the store's writer thread has no runtime.
     runtime: Handle,
     engine: OnceLock<Box<dyn Fn(Trigger) + Send + Sync>>,
 }
@@ -63,7 +64,7 @@ struct Locked {
     /// Empty between events; kept so that an event allocates no list.
     actions: Vec<Action>,
     applier: Applier,
-    /// Of the proposals that are not applied, with their indexes, in order.
+    /// The responders of unapplied proposals, with their indexes, in log order.
     responders: VecDeque<(u64, Responder)>,
     /// Dropped if the campaign is lost.
     elected: Option<oneshot::Sender<()>>,
@@ -103,12 +104,22 @@ impl Driver {
         })))
     }
 
+    /// Whether the stored state of a follower would open on the fast path now.
+    pub(crate) fn can_follow(parts: &Arc<ReplicaParts>) -> bool {
+        let (node, group) = (parts.options.node, &parts.group);
+        let stored = membership::applied(group).and_then(|it| read_stored(group, node, &it));
+        stored.ok().flatten().is_some_and(|stored| {
+            let environment = Environment::new(parts, stored.membership.voters());
+            Core::open(node, stored, false, &environment).is_some()
+        })
+    }
+
     /// Sets the callback for won elections and fall backs, before anything is proposed. It runs under the lock.
     pub(crate) fn report_to(&self, engine: impl Fn(Trigger) + Send + Sync + 'static) {
         self.engine.get_or_init(|| Box::new(engine));
     }
 
-    /// Nothing is appended or applied any more. Proposals that are not applied are answered with "unknown".
+    /// Stops appending and applying. Unapplied proposals end with an unknown outcome.
     pub(crate) fn end(&self) {
         self.end_locked(self.lock());
     }
@@ -179,7 +190,7 @@ impl Driver {
         Some(async { outcome.await.is_ok() })
     }
 
-    /// For an event that has lost its meaning if the core declines it.
+    /// Handles an event that can be ignored if the core declines it.
     pub(crate) fn handle(self: &Arc<Self>, event: Event<'_>) {
         drop(self.run(self.lock(), event));
     }
@@ -206,7 +217,7 @@ impl Driver {
 
     /// See [`Core::is_idle`].
     pub(crate) fn is_idle(&self) -> bool {
-        // The caller holds up the whole node, and a replica that is locked is not idle.
+        // The caller holds a node-wide lock, and a locked replica is not idle.
         self.try_lock().is_some_and(|locked| locked.core.is_idle())
     }
 
@@ -234,7 +245,7 @@ impl Driver {
         }
     }
 
-    /// Gives the lock back if the core took the event, and the store its entries.
+    /// Returns the lock if the core accepted the event, and the store accepted its entries.
     fn run<'a>(
         self: &Arc<Self>,
         mut locked: MutexGuard<'a, Locked>,
@@ -276,7 +287,7 @@ impl Driver {
         }
     }
 
-    /// What the replica would answer from here on cannot be trusted.
+    /// Ends the process, because the replica's responses can no longer be trusted.
     fn stop_node(&self, error: &dyn std::fmt::Display) {
         tracing::error!(group = self.parts.group.id().0, %error, "a replica has failed; this node stops");
         accord_runtime::end_process(storage::EXIT_CODE_FATAL);

@@ -1,27 +1,34 @@
-//! Runs a replica on the fast path or with full Raft, and hands over from the first to the second.
+//! Runs a replica on the fast path or with full Raft, and hands over between them.
 //!
-//! The two never run at the same time: full Raft starts only after all writes of the fast path are complete. The
-//! transitions are defined in `engine_state.rs`, and each is logged at debug level.
+//! The two never run at the same time: each starts only after all writes of the other are complete. The transitions
+//! are defined in `engine_state.rs`, and each is logged at debug level.
 //!
 //! The commit path does not read the state. It reads [`Knowledge::is_on_fast_path`], which the handover clears, and
 //! an ended driver declines every event that arrives late.
 
+mod returning;
+mod schedule;
+
 use std::io;
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::Weak;
 use std::time::Duration;
 
 use accord_machine::Kind;
+use accord_runtime::lock::lock;
 use accord_runtime::pause;
 use accord_runtime::vital;
 use accord_transport::NodeId;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::bootstrap::bootstrap;
 use crate::core::Core;
 use crate::core::Knowledge;
 use crate::core::Leadership;
 use crate::driver::Driver;
+use crate::engine::schedule::ReturnSchedule;
 use crate::engine_state::State;
 use crate::engine_state::Status;
 use crate::engine_state::Trigger;
@@ -48,12 +55,20 @@ const fn restores_leaders() -> bool {
 
 pub(crate) struct Engine {
     pub(crate) parts: Arc<ReplicaParts>,
-    /// The applied membership when the replica was opened. Only full Raft changes the membership.
-    membership: Arc<Membership>,
-    /// Set if the replica opened on the fast path. The driver has ended once full Raft starts.
-    driver: Option<Arc<Driver>>,
-    /// Written only by [`Engine::transition`].
+    fast_path: Mutex<FastPath>,
+    /// Written only by [`Engine::transition_with`].
     status: watch::Sender<Status<FullRaft>>,
+    schedule: Mutex<ReturnSchedule>,
+    /// Taken for each proposal to full Raft, and held by a leader while it returns to the fast path.
+    proposals: tokio::sync::Mutex<()>,
+}
+
+/// The replica's latest period on the fast path.
+struct FastPath {
+    /// The membership while full Raft is not running. Only full Raft changes it.
+    membership: Arc<Membership>,
+    /// `None` if the replica has not used the fast path. The driver has ended once full Raft starts.
+    driver: Option<Arc<Driver>>,
 }
 
 impl Engine {
@@ -106,8 +121,12 @@ impl Engine {
         });
         let engine = Arc::new(Engine {
             parts,
-            membership: Arc::new(membership),
-            driver: driver.clone().ok(),
+            fast_path: Mutex::new(FastPath {
+                membership: Arc::new(membership),
+                driver: driver.clone().ok(),
+            }),
+            schedule: Mutex::new(ReturnSchedule::new(Instant::now())),
+            proposals: tokio::sync::Mutex::default(),
             status: watch::Sender::new(Status {
                 state: State::Opening,
                 full_raft: None,
@@ -116,12 +135,7 @@ impl Engine {
         match driver {
             Ok(driver) => {
                 engine.transition(Trigger::Opened, None);
-                let engine = Arc::downgrade(&engine);
-                driver.report_to(move |trigger| {
-                    if let Some(engine) = engine.upgrade() {
-                        engine.handle(trigger);
-                    }
-                });
+                engine.listen_to(&driver);
             }
             Err(reason) => {
                 engine.transition(Trigger::FallBack(reason), None);
@@ -132,19 +146,25 @@ impl Engine {
         Ok(engine)
     }
 
-    /// Returns the fast path's driver, until the replica falls back.
-    pub(crate) fn fast_path(&self) -> Option<&Arc<Driver>> {
-        self.driver
-            .as_ref()
-            .filter(|_| self.parts.knowledge().is_on_fast_path)
+    /// Returns the driver while the replica is on the fast path.
+    pub(crate) fn fast_path(&self) -> Option<Arc<Driver>> {
+        let is_on_fast_path = self.parts.knowledge().is_on_fast_path;
+        is_on_fast_path.then(|| self.driver()).flatten()
     }
 
     /// Returns the driver if this node leads on the fast path. Takes no lock that is held while entries are applied.
-    pub(crate) fn leading(&self) -> Option<&Arc<Driver>> {
-        let leadership = self.parts.knowledge().leadership(None);
-        self.driver
-            .as_ref()
-            .filter(|_| matches!(leadership, Leadership::ThisNode { .. }))
+    pub(crate) fn leading(&self) -> Option<Arc<Driver>> {
+        let knowledge = self.parts.knowledge();
+        let leads = knowledge.is_on_fast_path && knowledge.resumes;
+        leads.then(|| self.driver()).flatten()
+    }
+
+    /// Waits while this leader returns to the fast path. A return that begins later waits for the guard.
+    pub(crate) async fn admit_proposal(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        if self.parts.knowledge().is_on_fast_path {
+            return None;
+        }
+        Some(self.proposals.lock().await)
     }
 
     /// Returns full Raft if it has started.
@@ -170,19 +190,19 @@ impl Engine {
         // Full Raft knows no voters before its first report.
         reported
             .filter(|reported| !reported.voters().is_empty())
-            .map_or_else(|| Arc::clone(&self.membership), Arc::new)
+            .map_or_else(|| Arc::clone(&lock(&self.fast_path).membership), Arc::new)
     }
 
     /// Campaigns on the fast path to replace the leader `dead`, and falls back if the campaign is lost. A concurrent
     /// caller waits for the same campaign. Returns whether this node has won.
     pub(crate) async fn replace_dead_leader(self: &Arc<Self>, dead: NodeId) -> bool {
-        if let Some(driver) = &self.driver
+        if let Some(driver) = self.driver()
             && self.handle(Trigger::Campaign)
         {
             // The driver reports the result as a trigger, so the state advances even if the caller is cancelled.
             if let Some(has_won) = driver.campaign(dead) {
                 let has_won = has_won.await;
-                self.wait_while(|state| !has_won && state.is_starting())
+                self.wait_while(|state| !has_won && state.is_switching())
                     .await;
                 return has_won;
             }
@@ -197,11 +217,23 @@ impl Engine {
     /// # Errors
     /// Fails if the replica stopped on the fast path, or if full Raft cannot start.
     pub(crate) async fn fall_back(self: &Arc<Self>, reason: &'static str) -> io::Result<FullRaft> {
+        lock(&self.schedule).record_need(Instant::now());
+        self.fall_back_to_append(reason).await
+    }
+
+    /// Like [`Engine::fall_back`], but does not postpone the return to the fast path if full Raft already runs.
+    ///
+    /// # Errors
+    /// See [`Engine::fall_back`].
+    pub(crate) async fn fall_back_to_append(
+        self: &Arc<Self>,
+        reason: &'static str,
+    ) -> io::Result<FullRaft> {
         if let Some(raft) = self.full_raft() {
             return Ok(raft);
         }
         self.handle(Trigger::FallBack(reason));
-        self.wait_while(State::is_starting).await;
+        self.wait_while(State::is_switching).await;
         self.full_raft().ok_or_else(|| match self.state() {
             State::Stopping | State::Stopped => io::Error::other("the replica has stopped"),
             _ => io::Error::other(Trigger::StartFailed.reason()),
@@ -211,8 +243,8 @@ impl Engine {
     /// Stops the replica and waits for its writes. Idempotent, so a cancelled call can be repeated.
     pub(crate) async fn stop(self: &Arc<Self>) {
         self.handle(Trigger::Stop);
-        self.wait_while(State::is_starting).await;
-        if let Some(driver) = &self.driver {
+        self.wait_while(State::is_switching).await;
+        if let Some(driver) = self.driver() {
             driver.end();
         }
         if let Some(raft) = self.full_raft() {
@@ -236,12 +268,23 @@ impl Engine {
 
     /// Applies a trigger, and returns the state that it leads to. `started` accompanies [`Trigger::Started`].
     fn transition(&self, trigger: Trigger, started: Option<FullRaft>) -> Option<State> {
+        self.transition_with(trigger, |status| {
+            status.full_raft = status.full_raft.take().or(started);
+        })
+    }
+
+    /// Like [`Engine::transition`], and publishes the result of `update` together with the new state.
+    fn transition_with(
+        &self,
+        trigger: Trigger,
+        update: impl FnOnce(&mut Status<FullRaft>),
+    ) -> Option<State> {
         let mut change = None;
         self.status.send_if_modified(|status| {
             change = status.state.next(trigger).map(|to| (status.state, to));
             if let Some((_, to)) = change {
                 status.state = to;
-                status.full_raft = status.full_raft.take().or(started);
+                update(status);
             }
             change.is_some()
         });
@@ -257,6 +300,19 @@ impl Engine {
         Some(to)
     }
 
+    fn driver(&self) -> Option<Arc<Driver>> {
+        lock(&self.fast_path).driver.clone()
+    }
+
+    fn listen_to(self: &Arc<Self>, driver: &Driver) {
+        let engine = Arc::downgrade(self);
+        driver.report_to(move |trigger| {
+            if let Some(engine) = engine.upgrade() {
+                engine.handle(trigger);
+            }
+        });
+    }
+
     async fn wait_while(&self, condition: impl Fn(State) -> bool) {
         let mut status = self.status.subscribe();
         // This cannot fail, because `self` holds the sender.
@@ -264,7 +320,7 @@ impl Engine {
     }
 
     async fn hand_over(self: Arc<Self>) {
-        if let Some(driver) = &self.driver {
+        if let Some(driver) = self.driver() {
             driver.end();
         }
         self.parts
@@ -282,6 +338,7 @@ impl Engine {
     /// Must be called exactly once for each transition into [`State::Starting`].
     async fn start_full_raft(self: &Arc<Self>, may_campaign: bool) -> io::Result<()> {
         let started = FullRaft::start(&self.parts, may_campaign).await;
+        lock(&self.schedule).record_need(Instant::now());
         let raft = started.inspect_err(|_| {
             self.transition(Trigger::StartFailed, None);
         })?;
@@ -304,7 +361,7 @@ async fn resume(engine: Weak<Engine>, raft: FullRaft) {
             return;
         };
         if is_confirmed {
-            return engine.parts.learn(|knowledge| knowledge.resumes = false);
+            return engine.parts.learn(Knowledge::confirmed_by_quorum);
         }
         let resumes = matches!(engine.leadership(), Leadership::ThisNodeUnconfirmed { .. });
         if !resumes || engine.state() != State::FullRaft {

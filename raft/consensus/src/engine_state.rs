@@ -2,25 +2,32 @@
 //! state and does the work.
 //!
 //! ```text
-//! Opening ──▶ FastPath ◀──▶ Campaigning
-//!    │           │              │
-//!    └───────────┴──────────────┴──▶ Starting ──▶ FullRaft
-//!                                      ▲  │
-//!                                      │  ▼
-//!                                     Failed
+//!               ┌────────── Returning ◀──────────────┐
+//!               ▼               │                    │
+//! Opening ──▶ FastPath          ▼                    │
+//!    │          │  ▲      FallBackPending            │
+//!    │          │  ▼            │                    │
+//!    │          │ Campaigning   │                    │
+//!    │          │  │            ▼                    │
+//!    └──────────┴──┴───────▶ Starting ─────────▶ FullRaft
+//!                              ▲  │
+//!                              │  ▼
+//!                             Failed
 //!
-//! Starting ──▶ StopPending ──▶ Stopping ──▶ Stopped      (the other states go straight to Stopping)
+//! Starting, Returning, FallBackPending ──▶ StopPending ──▶ Stopping ──▶ Stopped
+//! (the other states go straight to Stopping)
 //! ```
 //!
 //! Invariants:
-//! - No transition leads from `Starting` or a later state back to the fast path. Only reopening the replica does.
-//! - At most one task starts full Raft at a time: the one spawned on entering `Starting`.
-//! - `Stopping` is entered only while no such task runs, so a stop cannot miss an instance of full Raft.
+//! - From `Starting` or a later state, only `Returning` leads back to the fast path.
+//! - At most one task switches between the two at a time: the one spawned on entering `Starting` or `Returning`.
+//! - `Stopping` is entered only while no such task runs, so a stop cannot miss an instance of either.
 
 /// The value that the engine publishes. `R` is the handle of full Raft.
 pub(crate) struct Status<R> {
     pub(crate) state: State,
-    /// Set by [`Trigger::Started`]. It stays set after a stop, so that its last report can be read.
+    /// Set by [`Trigger::Started`]. Cleared by [`Trigger::Return`], but not by a stop, so that its last
+    /// report can be read.
     pub(crate) full_raft: Option<R>,
 }
 
@@ -36,7 +43,11 @@ pub(crate) enum State {
     FullRaft,
     /// The fast path has ended and full Raft failed to start. The next fall back retries.
     Failed,
-    /// A stop was requested in `Starting`, and waits for that task.
+    /// A task stops full Raft, waits for its writes, and opens the fast path.
+    Returning,
+    /// A fall back was requested in `Returning`, and waits for that task.
+    FallBackPending,
+    /// A stop was requested during a switch, and waits for its task.
     StopPending,
     Stopping,
     Stopped,
@@ -54,6 +65,9 @@ pub(crate) enum Trigger {
     FallBack(&'static str),
     Started,
     StartFailed,
+    Return,
+    /// Full Raft has stopped. The fast path has opened, unless a fall back was requested.
+    Returned,
     Stop,
     Stopped,
 }
@@ -69,17 +83,24 @@ impl State {
             (Opening | FastPath | Campaigning | Failed, Trigger::FallBack(_)) => Starting,
             (Starting, Trigger::Started) => FullRaft,
             (Starting, Trigger::StartFailed) => Failed,
-            (Starting, Trigger::Stop) => StopPending,
-            (StopPending, Trigger::Started | Trigger::StartFailed) => Stopping,
+            (FullRaft, Trigger::Return) => Returning,
+            (Returning, Trigger::Returned) => FastPath,
+            (Returning, Trigger::FallBack(_)) => FallBackPending,
+            (FallBackPending, Trigger::Returned) => Starting,
+            (Starting | Returning | FallBackPending, Trigger::Stop) => StopPending,
+            (StopPending, Trigger::Started | Trigger::StartFailed | Trigger::Returned) => Stopping,
             (Opening | FastPath | Campaigning | FullRaft | Failed, Trigger::Stop) => Stopping,
             (Stopping, Trigger::Stopped) => Stopped,
             _ => return None,
         })
     }
 
-    /// Whether a task is starting full Raft.
-    pub(crate) fn is_starting(self) -> bool {
-        matches!(self, State::Starting | State::StopPending)
+    /// Whether a task is starting or stopping full Raft.
+    pub(crate) fn is_switching(self) -> bool {
+        matches!(
+            self,
+            State::Starting | State::Returning | State::FallBackPending | State::StopPending
+        )
     }
 }
 
@@ -94,6 +115,8 @@ impl Trigger {
             Trigger::FallBack(reason) => reason,
             Trigger::Started => "openraft has started",
             Trigger::StartFailed => "openraft failed to start",
+            Trigger::Return => "the leader is stable",
+            Trigger::Returned => "openraft has stopped",
             Trigger::Stop => "the replica is closing",
             Trigger::Stopped => "all writes are complete",
         }
@@ -106,18 +129,20 @@ mod tests {
     use super::*;
 
     const FALL_BACK: Trigger = Trigger::FallBack("test");
-    const STATES: [State; 9] = [
+    const STATES: [State; 11] = [
         Opening,
         FastPath,
         Campaigning,
         Starting,
         FullRaft,
         Failed,
+        Returning,
+        FallBackPending,
         StopPending,
         Stopping,
         Stopped,
     ];
-    const TRIGGERS: [Trigger; 9] = [
+    const TRIGGERS: [Trigger; 11] = [
         Trigger::Opened,
         Trigger::Campaign,
         Trigger::CampaignDeclined,
@@ -125,6 +150,8 @@ mod tests {
         FALL_BACK,
         Trigger::Started,
         Trigger::StartFailed,
+        Trigger::Return,
+        Trigger::Returned,
         Trigger::Stop,
         Trigger::Stopped,
     ];
@@ -152,33 +179,43 @@ mod tests {
             (Starting, Trigger::Started, FullRaft),
             (Starting, Trigger::StartFailed, Failed),
             (Starting, Trigger::Stop, StopPending),
+            (FullRaft, Trigger::Return, Returning),
             (FullRaft, Trigger::Stop, Stopping),
             (Failed, FALL_BACK, Starting),
             (Failed, Trigger::Stop, Stopping),
+            (Returning, FALL_BACK, FallBackPending),
+            (Returning, Trigger::Returned, FastPath),
+            (Returning, Trigger::Stop, StopPending),
+            (FallBackPending, Trigger::Returned, Starting),
+            (FallBackPending, Trigger::Stop, StopPending),
             (StopPending, Trigger::Started, Stopping),
             (StopPending, Trigger::StartFailed, Stopping),
+            (StopPending, Trigger::Returned, Stopping),
             (Stopping, Trigger::Stopped, Stopped),
         ];
         assert_eq!(transitions().collect::<Vec<_>>(), expected);
     }
 
     #[test]
-    fn a_replica_never_returns_to_the_fast_path() {
+    fn the_fast_path_resumes_only_after_full_raft_has_stopped() {
         let may_run_fast_path = |state| matches!(state, Opening | FastPath | Campaigning);
         for (from, trigger, to) in transitions() {
             assert!(
-                may_run_fast_path(from) || !may_run_fast_path(to),
+                may_run_fast_path(from) || trigger == Trigger::Returned || !may_run_fast_path(to),
                 "{from:?} {trigger:?}"
             );
         }
     }
 
     #[test]
-    fn a_start_is_never_repeated_or_abandoned() {
-        for (from, trigger, to) in transitions().filter(|(from, ..)| from.is_starting()) {
-            let has_ended = matches!(trigger, Trigger::Started | Trigger::StartFailed);
-            assert_eq!(has_ended, !to.is_starting(), "{from:?} {trigger:?}");
-            assert_ne!(to, Starting, "{from:?} {trigger:?}");
+    fn a_switch_is_never_repeated_or_abandoned() {
+        for (from, trigger, to) in transitions().filter(|(from, ..)| from.is_switching()) {
+            let has_ended = matches!(
+                trigger,
+                Trigger::Started | Trigger::StartFailed | Trigger::Returned
+            );
+            let is_waiting = matches!(to, FallBackPending | StopPending);
+            assert_eq!(has_ended, !is_waiting, "{from:?} {trigger:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Waits for changes of a replica's [`Leadership`], also across its fall back.
+//! Waits for changes of a replica's [`Leadership`], also across switches between the fast path and full Raft.
 
 use tokio::sync::watch;
 
@@ -28,7 +28,7 @@ impl LeaderChanges {
         }
     }
 
-    /// Resolves when the leadership may have changed; false once the replica has stopped.
+    /// Waits until the leadership may have changed. Returns false once full Raft has stopped for good.
     pub async fn changed(&mut self) -> bool {
         let reported = async {
             match &mut self.reports {
@@ -36,20 +36,25 @@ impl LeaderChanges {
                 None => std::future::pending().await,
             }
         };
-        tokio::select! {
-            is_running = reported => is_running,
-            Ok(()) = self.knowledge.changed() => true,
-            changed = self.status.changed() => {
-                if self.reports.is_none() {
-                    self.reports = self.status.borrow_and_update().full_raft.as_ref().map(FullRaft::reports);
-                }
-                changed.is_ok()
-            }
+        let has_switched = tokio::select! {
+            is_running = reported => match is_running {
+                true => return true,
+                // A return to the fast path changes the status before it stops full Raft.
+                false => self.status.has_changed().unwrap_or(false),
+            },
+            Ok(()) = self.knowledge.changed() => return true,
+            changed = self.status.changed() => changed.is_ok(),
+        };
+        if has_switched {
+            let status = self.status.borrow_and_update();
+            self.reports = status.full_raft.as_ref().map(FullRaft::reports);
         }
+        has_switched
     }
 
     pub fn leadership(&self) -> Leadership {
-        let view = self.reports.as_ref().map(Reports::view);
+        // `self.reports` may belong to an earlier instance of full Raft.
+        let view = (self.status.borrow().full_raft.as_ref()).map(|raft| raft.reports().view());
         self.knowledge.borrow().leadership(view)
     }
 }

@@ -1,8 +1,8 @@
-//! One replica of a group: its log, who leads it, what it has applied.
+//! One replica of a group: its log, its leader and its applied state.
 //!
-//! - `core/`: the fast path as a value, events in and actions out (docs/adr/0017, 0033).
-//! - `driver`: carries those actions out.
-//! - `openraft/`: full Raft, for all that needs a decision.
+//! - `core/`: the fast path as a pure state machine, from events to actions (docs/adr/0017, 0033).
+//! - `driver`: executes those actions.
+//! - `openraft/`: full Raft, for every case that needs a decision.
 //! - `engine`: runs one of the two, and hands over between them. `engine_state` is its state machine.
 //!
 //! Nothing here knows what is in a channel, or which other groups the node has.

@@ -150,8 +150,8 @@ async fn transfer(group: GroupHandle, successors: Vec<NodeId>) -> bool {
     }
     let has_ended = complete_transfer(&group).await;
     if !has_ended {
-        // openraft cannot cancel a transfer, and rejects writes until it ends. So it must outlast the other voters'
-        // absence. The group has no majority meanwhile.
+        // openraft rejects writes until the transfer ends, or until an election timeout has passed. Retrying ends it as
+        // soon as another voter returns. The group has no majority meanwhile.
         tokio::spawn(async move { while !complete_transfer(&group).await {} });
     }
     has_ended

@@ -11,6 +11,7 @@ pub(crate) mod deletion;
 pub(crate) mod directory;
 pub(crate) mod disk_space;
 pub(crate) mod erasure;
+pub(crate) mod fast_path;
 pub(crate) mod hibernation;
 pub(crate) mod leadership;
 pub(crate) mod level;

@@ -14,6 +14,7 @@ use crate::controllers::deletion;
 use crate::controllers::directory::DirectoryWatch;
 use crate::controllers::disk_space;
 use crate::controllers::erasure;
+use crate::controllers::fast_path;
 use crate::controllers::hibernation;
 use crate::controllers::leadership;
 use crate::controllers::level;
@@ -48,6 +49,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     // The open groups.
     runner.spawn(leadership::TransferLeadership::new(groups.clone(), clock_stays_wrong));
     runner.spawn(hibernation::sweep::Sweeper::new(hibernation.clone()));
+    runner.spawn(fast_path::ReturnToFastPath::new(groups.clone(), witness.clone()));
 
     // The content of channels.
     runner.spawn_when(agenda::run::Agenda::start(groups.clone()));

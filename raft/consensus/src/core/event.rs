@@ -1,4 +1,4 @@
-//! What goes into the core.
+//! The inputs of the core.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::request::LearnsOfCommits;
 pub(crate) enum Event<'a> {
     /// For a leader: a batch for the log.
     Propose(&'a Bytes),
-    /// For a leader: a follower has taken a request.
+    /// For a leader: a follower has accepted a request.
     Answered {
         by: NodeId,
         sent: Sent,
@@ -26,8 +26,10 @@ pub(crate) enum Event<'a> {
     },
     /// For a leader: a request was refused, or not answered in time.
     Failed { to: NodeId, sent: Sent },
-    /// For a leader: a read on another node waits for all that is in the log now.
+    /// For a leader: a read on another node waits for the current log.
     FlushCommitIndex,
+    /// For a leader: it has just returned from full Raft.
+    Returned,
     /// For a leader: the node of a detached follower is back.
     Readmit { node: NodeId, missed: &'a Missed },
 
@@ -63,8 +65,8 @@ pub(crate) enum Event<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Declined;
 
-/// The circumstances of an event. They are asked for, since most events need none and each has its price. Safety
-/// rests on none of them.
+/// The environment of an event. The core queries it on demand, because most events need none of it. Safety does not
+/// depend on it.
 pub(crate) trait Facts {
     /// Since any fixed moment.
     fn now(&self) -> Duration;
@@ -80,7 +82,7 @@ pub(crate) trait Facts {
     }
 }
 
-/// What the links show of another node.
+/// The state of another node, according to the links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
     Down,

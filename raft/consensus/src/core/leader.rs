@@ -127,6 +127,8 @@ impl Leader {
                 after,
                 entries,
             } => self.catch_up(node, after, entries, ctx),
+            // Full Raft may have stopped before it sent the commit index. This also makes the followers return.
+            Event::Returned => self.notify(ctx, |_| true),
             Event::FlushCommitIndex => {
                 self.awaited = ctx.log.last.index;
                 self.notify_listening(ctx);

@@ -1,9 +1,9 @@
-//! Who leads a group, as one replica knows it, on the fast path and with full Raft alike.
+//! A replica's view of its group's leader, on the fast path and on full Raft.
 
 use accord_types::NodeId;
 use accord_types::Vote;
 
-/// The one answer to "who leads?".
+/// The leader of a group, and how certain this replica is of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
     /// No leader of the term is known.
@@ -12,8 +12,8 @@ pub enum Leadership {
     FromDisk { node: NodeId, term: u64 },
     /// Another node, which has acted as the leader since this replica was opened.
     Confirmed { node: NodeId, term: u64 },
-    /// This node goes on in its term with full Raft, which refuses writes until a quorum has confirmed that. The
-    /// replica asks for the confirmation by itself.
+    /// This node resumes its term on full Raft, which rejects writes until a quorum has confirmed it. The replica
+    /// requests that confirmation itself.
     ThisNodeUnconfirmed { node: NodeId, term: u64 },
     /// This node, and it takes writes.
     ThisNode { node: NodeId, term: u64 },
@@ -57,7 +57,7 @@ impl Leadership {
     }
 }
 
-/// What full Raft reports of itself. Its first report has the vote of term 0.
+/// A report from full Raft. Its first report has the vote of term 0.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FullRaftView {
     pub(crate) vote: Vote,
@@ -66,7 +66,7 @@ pub(crate) struct FullRaftView {
     pub(crate) leads: bool,
 }
 
-/// What [`Leadership`] is made of, besides the report of full Raft.
+/// The inputs of [`Leadership`], other than the report from full Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Knowledge {
     node: NodeId,
@@ -77,9 +77,11 @@ pub(crate) struct Knowledge {
     is_granted_by_full_raft: bool,
     /// The node of that vote has acted as the leader.
     pub(crate) is_confirmed: bool,
-    /// That vote is this node's own, by which full Raft may go on, and no quorum has confirmed it there.
+    /// Whether this node leads by that vote, and no quorum has confirmed that on full Raft yet.
     pub(crate) resumes: bool,
     pub(crate) is_on_fast_path: bool,
+    /// Whether the replica is between full Raft and the fast path. It keeps its leader meanwhile.
+    is_returning: bool,
 }
 
 impl Knowledge {
@@ -92,6 +94,7 @@ impl Knowledge {
             is_confirmed: false,
             resumes: may_resume && vote.is_some_and(|vote| vote.committed && vote.node == node),
             is_on_fast_path: false,
+            is_returning: false,
         }
     }
 
@@ -120,12 +123,41 @@ impl Knowledge {
         self.resumes = true;
     }
 
+    /// Records that a quorum has confirmed this leader on full Raft. Ignores a confirmation that arrives after a return.
+    pub(crate) fn confirmed_by_quorum(&mut self) {
+        self.resumes &= self.is_on_fast_path || self.is_returning;
+    }
+
+    /// Adopts the last report from full Raft, which is about to stop.
+    pub(crate) fn begin_return(&mut self, view: FullRaftView) {
+        *self = Knowledge {
+            is_confirmed: true,
+            is_returning: true,
+            ..Knowledge::new(self.node, Some(view.vote), view.leads)
+        };
+    }
+
+    pub(crate) fn has_vote(&self, vote: Option<Vote>) -> bool {
+        self.vote == vote
+    }
+
+    /// Completes a return. `stored` is the vote that full Raft has left, which may be later than its report.
+    pub(crate) fn end_return(&mut self, stored: Option<Vote>, is_on_fast_path: bool) {
+        if !self.has_vote(stored) {
+            *self = Knowledge::new(self.node, stored, false);
+        }
+        self.is_returning = false;
+        self.is_on_fast_path = is_on_fast_path;
+    }
+
     pub(crate) fn leadership(&self, full_raft: Option<FullRaftView>) -> Leadership {
+        let is_fast = self.is_on_fast_path || self.is_returning;
+        let full_raft = full_raft.filter(|_| !is_fast);
         let voted_term = self.vote.map_or(0, |vote| vote.term);
         let term = full_raft.map_or(0, |view| view.vote.term).max(voted_term);
         if self.resumes && term == voted_term {
             let node = self.node;
-            return match self.is_on_fast_path {
+            return match is_fast {
                 true => Leadership::ThisNode { node, term },
                 false => Leadership::ThisNodeUnconfirmed { node, term },
             };
@@ -140,13 +172,8 @@ impl Knowledge {
             ),
             None => {
                 // A vote on the fast path has no rival that is known, so its candidate is the best guess.
-                let vote = self
-                    .vote
-                    .filter(|vote| vote.committed || self.is_on_fast_path);
-                (
-                    vote.map(|vote| vote.node),
-                    self.is_confirmed && self.is_on_fast_path,
-                )
+                let vote = self.vote.filter(|vote| vote.committed || is_fast);
+                (vote.map(|vote| vote.node), self.is_confirmed && is_fast)
             }
         };
         match leader {

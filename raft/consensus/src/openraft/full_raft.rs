@@ -136,6 +136,37 @@ impl FullRaft {
             .collect()
     }
 
+    /// Waits until all earlier proposals are applied here and stored on every member. Returns false if this node
+    /// stops leading.
+    pub(crate) async fn wait_until_replicated(&self) -> bool {
+        // This request follows the proposals in openraft's queue.
+        let last = self
+            .raft
+            .with_raft_state(|state| state.log_ids.last().copied());
+        let Ok(last) = last.await else {
+            return false;
+        };
+        let mut metrics = self.raft.data_metrics();
+        loop {
+            {
+                let metrics = metrics.borrow_watched();
+                let Some(matched) = &metrics.replication else {
+                    return false;
+                };
+                if metrics.last_applied == last && matched.values().all(|it| *it == last) {
+                    return true;
+                }
+            }
+            if metrics.changed().await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    pub(crate) fn may_campaign(&self) -> bool {
+        self.raft.runtime_config().is_elect_enabled()
+    }
+
     pub(crate) fn allow_elections(&self) {
         self.raft.runtime_config().elect(true);
     }

@@ -9,7 +9,9 @@ use std::sync::atomic::Ordering;
 use accord_consensus::AppendRequest;
 use accord_consensus::FastAppend;
 use accord_runtime::vital;
+use accord_transport::Rejection;
 use accord_transport::Reply;
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::StreamExt;
 use futures_util::stream;
@@ -183,6 +185,13 @@ async fn pass_on(
                     in_flight.push_back(async move { (answer.await, reply, turn) }.boxed());
                 }
                 Some((Append::Fast(request), reply, turn)) => {
+                    if replica.consensus.may_return_as_follower(&request) {
+                        // openraft must answer the earlier requests before it stops.
+                        while let Some(answered) = in_flight.next().await {
+                            respond(answered);
+                        }
+                        replica.consensus.return_as_follower(&request).await;
+                    }
                     // An accepted request stops counting as queued, so that later requests can be handled
                     // inline.
                     let hold = group.upgrade();
@@ -194,10 +203,14 @@ async fn pass_on(
                 }
                 None => return,
             },
-            Some((answer, reply, _turn)) = in_flight.next(), if !in_flight.is_empty() => match answer {
-                Ok(body) => reply.ok(body),
-                Err(why) => reply.refuse(&why.to_string()),
-            },
+            Some(answered) = in_flight.next(), if !in_flight.is_empty() => respond(answered),
         }
+    }
+}
+
+fn respond((answer, reply, _turn): (Result<Bytes, Rejection>, Reply, AppendGuard)) {
+    match answer {
+        Ok(body) => reply.ok(body),
+        Err(why) => reply.refuse(&why.to_string()),
     }
 }

@@ -44,9 +44,25 @@ fn a_leader_that_falls_back_is_unconfirmed_until_a_quorum_answers() {
         );
     }
     assert_eq!(knowledge.leadership(report(3, None)), Unknown { term: 3 });
-    knowledge.resumes = false;
+    knowledge.confirmed_by_quorum();
     assert_eq!(
         knowledge.leadership(report(2, Some(2))),
         ThisNode { node: 2, term: 2 }
     );
+}
+
+#[test]
+fn a_return_keeps_the_leader_unless_full_raft_has_voted_meanwhile() {
+    let leading = report(2, Some(2));
+    let mut knowledge = Knowledge::new(2, Some(vote(1, 1, true)), false);
+    knowledge.begin_return(leading.unwrap());
+    knowledge.confirmed_by_quorum();
+    for view in [leading, None] {
+        assert_eq!(knowledge.leadership(view), ThisNode { node: 2, term: 2 });
+    }
+    let mut deposed = knowledge;
+    deposed.end_return(Some(vote(3, 1, false)), false);
+    assert_eq!(deposed.leadership(None), Unknown { term: 3 });
+    knowledge.end_return(Some(vote(2, 2, true)), true);
+    assert_eq!(knowledge.leadership(None), ThisNode { node: 2, term: 2 });
 }

@@ -36,6 +36,15 @@ pub struct Budget {
     /// Campaigns of either kind; those of restarted leaders come on top.
     pub elections: u8,
     pub faults: u8,
+    /// Returns of single replicas from full Raft to the fast path.
+    pub returns: u8,
+}
+
+impl Budget {
+    /// Whether a replica on full Raft can still reach the fast path.
+    pub fn may_reopen(self) -> bool {
+        self.faults > 0 || self.returns > 0
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +84,7 @@ pub enum Cost {
     Free,
     Entry,
     Election,
+    Return,
     Fault(Fault),
     EntryWith(Fault),
 }
@@ -104,6 +114,7 @@ impl Instance {
                 (Some(("entries", Ok(count))), _) => instance.budget.entries = count,
                 (Some(("elections", Ok(count))), _) => instance.budget.elections = count,
                 (Some(("faults", Ok(count))), _) => instance.budget.faults = count,
+                (Some(("returns", Ok(count))), _) => instance.budget.returns = count,
                 (Some(("terms", Ok(count))), _) => instance.terms = count.into(),
                 (Some(("voters", Ok(count))), _) => instance.voters = NodeSet::of(1..=count.into()),
                 (Some(("target", _)), _) => {
@@ -116,6 +127,7 @@ impl Instance {
                 _ if setting == "late_answers" => instance.has_late_answers = true,
                 _ if setting == "reads" => instance.has_reads = true,
                 _ if setting == "joint" => starts_joint = true,
+                _ if setting == "fallen_back" => instance.script = script::fallen_back(),
                 _ if setting == "figure_8" => {
                     instance.voters = NodeSet::of(1..=5);
                     instance.script = script::figure_8();
@@ -153,6 +165,7 @@ impl Instance {
                 budget = self.pay(self.pay(budget, Cost::Entry)?, Cost::Fault(fault))?;
             }
             Cost::Election => budget.elections = budget.elections.checked_sub(1)?,
+            Cost::Return => budget.returns = budget.returns.checked_sub(1)?,
             Cost::Fault(fault) => {
                 budget.faults = budget
                     .faults

@@ -63,6 +63,8 @@ pub enum Step {
         last: LogId,
     },
     FallBack,
+    /// From full Raft to the fast path, whether or not the other replicas have caught up.
+    Return,
     FullRaftCampaign {
         voters: NodeSet,
     },
@@ -100,13 +102,16 @@ impl Node {
 
     /// What the rest of the node is told.
     pub fn leadership(&self) -> Leadership {
+        self.knowledge.leadership(self.full_raft_view())
+    }
+
+    pub fn full_raft_view(&self) -> Option<FullRaftView> {
         let vote = self.disk.visible().vote;
-        let view = self.core().is_none().then(|| FullRaftView {
+        self.core().is_none().then(|| FullRaftView {
             vote,
             leader: vote.committed.then_some(vote.node),
             leads: self.leads(),
-        });
-        self.knowledge.leadership(view)
+        })
     }
 
     pub fn detached(&self) -> &[NodeId] {
@@ -192,6 +197,10 @@ impl Node {
             for voters in configuration.electorates(self.id) {
                 steps.push((Step::FullRaftCampaign { voters }, Cost::Election));
             }
+        }
+        let follows = contents.vote.committed && contents.vote.node != self.id;
+        if self.core().is_none() && (self.leads() || follows) {
+            steps.push((Step::Return, Cost::Return));
         }
         if self.leads() && self.core().is_none() {
             // A node that is being removed receives entries until its removal is committed.

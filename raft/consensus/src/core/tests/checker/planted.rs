@@ -55,6 +55,9 @@ pub enum Bug {
     FastPathAcceptsJointConfiguration,
     FastPathIgnoresUnappliedMembership,
     DecoderAcceptsMembership,
+    ReturnSendsNoNotification,
+    /// A replica returns with entries in flight, and treats them as committed.
+    ReturnCommitsItsLog,
 }
 
 #[test]
@@ -93,6 +96,8 @@ fn every_planted_bug_is_found() {
         (FastPathAcceptsJointConfiguration, SingleConfiguration, "target=2,3,4 faults=1 hibernation"),
         (FastPathIgnoresUnappliedMembership, SingleConfiguration, "target=2,3,4 faults=1 hibernation"),
         (DecoderAcceptsMembership, SingleConfiguration, "target=1,2,4 faults=1 hibernation"),
+        (ReturnSendsNoNotification, Convergence, "fallen_back returns=1"),
+        (ReturnCommitsItsLog, Durability, "fallen_back returns=1 entries=1"),
     ];
     let missed = cases.into_iter().filter_map(|(bug, invariant, text)| {
         let instance = Instance {
@@ -130,6 +135,10 @@ impl Bug {
             }
             Bug::FastPathAcceptsJointConfiguration if membership.voter_sets().len() > 1 => {
                 stored.membership = flattened
+            }
+            Bug::ReturnCommitsItsLog => {
+                stored.applied = stored.last;
+                stored.unapplied.clear();
             }
             Bug::FastPathIgnoresUnappliedMembership => {
                 let is_membership = |entry: &&mut Entry| !is_plain(&entry.payload);

@@ -26,6 +26,13 @@ pub fn joint(voters: NodeSet, target: NodeSet) -> Script {
     script
 }
 
+/// Moves all three replicas to full Raft. Node 1 still leads term 1, and has committed its blank entry. Only node 3
+/// knows of that commit.
+pub fn fallen_back() -> Script {
+    let replicate = |to| (1, Step::FullRaftReplicate { to, upto: 1 });
+    vec![(1, Step::FallBack), replicate(2), replicate(3)]
+}
+
 /// Reaches (c) in figure 8 of the Raft paper, with terms one lower.
 ///
 /// ```text

@@ -143,7 +143,7 @@ impl Search<'_> {
     /// Reads are checked under full Raft too.
     fn is_past_the_core(&self, world: &World) -> bool {
         let has_fallen_back = |node| self.memo.nodes[node].core().is_none();
-        world.budget.faults == 0
+        !world.budget.may_reopen()
             && !self.instance.has_reads
             && world.network.is_empty()
             && world.nodes.iter().all(has_fallen_back)
@@ -238,8 +238,8 @@ impl Search<'_> {
                 };
                 *number = messages.number(request);
             }
-            // A fault may bring the receiver back to the fast path.
-            world.budget.faults > 0 || !node(messages[*number].to).ignores(&messages[*number].body)
+            world.budget.may_reopen()
+                || !node(messages[*number].to).ignores(&messages[*number].body)
         });
     }
 

@@ -15,6 +15,7 @@ use super::message::Answer;
 use super::message::Body;
 use super::message::Call;
 use super::message::Message;
+use super::message::Rpc;
 use super::node::Node;
 use super::node::Program;
 use super::node::Step;
@@ -120,6 +121,7 @@ impl<'a> Shell<'a> {
                 }
             }
             Step::FallBack => drop(self.fall_back()),
+            Step::Return => self.return_to_fast_path(),
             Step::FullRaftCampaign { voters } => {
                 let (raft, disk) = self.fall_back();
                 let rpc = raft.campaign(disk);
@@ -173,6 +175,9 @@ impl<'a> Shell<'a> {
             Body::FullRaft(ref rpc) => {
                 let (raft, disk) = self.fall_back();
                 if let Some(answer) = raft.handle(by, rpc, disk) {
+                    // A leader that returns owes this follower the commit index.
+                    let has_matched = matches!(answer, Rpc::Matched(_));
+                    self.node.is_fresh &= !(has_matched && self.instance.budget.returns > 0);
                     self.send(by, Body::FullRaft(answer));
                 }
             }
@@ -430,10 +435,27 @@ impl<'a> Shell<'a> {
         }
     }
 
-    fn open(&mut self, may_resume: bool, down: Option<NodeId>) {
-        self.facts.down.extend(down);
+    fn return_to_fast_path(&mut self) {
+        let (view, is_fresh) = (self.node.full_raft_view().unwrap(), self.node.is_fresh);
+        self.node.knowledge.begin_return(view);
+        self.end();
         self.node.opening += 1;
-        let (id, contents) = (self.node.id, self.node.disk.visible());
+        let (stored, leads) = (self.stored(), self.node.knowledge.resumes);
+        let vote = Some(stored.vote);
+        let core = Core::open(self.node.id, stored, leads, &self.facts);
+        self.node.knowledge.end_return(vote, core.is_some());
+        let Some(core) = core else {
+            return self.start_full_raft();
+        };
+        self.node.program = Program::FastPath(Box::new(core));
+        self.node.is_fresh = is_fresh && !leads;
+        if leads && !self.has(Bug::ReturnSendsNoNotification) {
+            self.handle(Event::Returned, None);
+        }
+    }
+
+    fn stored(&self) -> Stored {
+        let contents = self.node.disk.visible();
         let mut stored = Stored {
             membership: contents.applied_configuration().membership(),
             vote: contents.vote,
@@ -444,7 +466,14 @@ impl<'a> Shell<'a> {
         if let Some(bug) = self.instance.bug {
             bug.alter(&mut stored);
         }
-        self.node.knowledge = Knowledge::new(id, Some(contents.vote), may_resume);
+        stored
+    }
+
+    fn open(&mut self, may_resume: bool, down: Option<NodeId>) {
+        self.facts.down.extend(down);
+        self.node.opening += 1;
+        let (id, stored) = (self.node.id, self.stored());
+        self.node.knowledge = Knowledge::new(id, Some(stored.vote), may_resume);
         let Some(core) = Core::open(id, stored, may_resume, &self.facts) else {
             return self.start_full_raft();
         };
