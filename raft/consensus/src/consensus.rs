@@ -384,17 +384,14 @@ impl Consensus {
     /// Falls back to full Raft, and begins a membership change in the term that this node leads.
     ///
     /// # Errors
-    /// `NotLeader` unless this node leads, or if it stops leading before a quorum has confirmed it.
+    /// `NotLeader` unless this node leads, or if it is not re-elected after the fall back.
     pub async fn reconfigure(&self) -> Result<Reconfiguration, ReconfigurationError> {
         if !self.leadership().is_this_node() {
             return Err(ReconfigurationError::NotLeader);
         }
         let raft = self.engine.fall_back("the membership changes").await;
         let raft = raft.map_err(|_| ReconfigurationError::NotLeader)?;
-        let mut changes = self.leader_changes();
-        while matches!(self.leadership(), Leadership::ThisNodeUnconfirmed { .. })
-            && changes.changed().await
-        {}
+        self.leader_changes().wait_for_reelection().await;
         Reconfiguration::begin(raft).await
     }
 
@@ -419,14 +416,20 @@ impl Consensus {
         }
     }
 
+    /// Starts a leadership transfer. A fast-path leader first falls back and is re-elected, in the background.
     pub async fn transfer_leader(&self, to: NodeId) {
-        if let Ok(raft) = self
-            .engine
-            .fall_back("this node transfers leadership")
-            .await
-        {
-            raft.transfer_leader(to).await;
+        let reason = "this node transfers leadership";
+        let Ok(raft) = self.engine.fall_back(reason).await else {
+            return;
+        };
+        let mut changes = self.leader_changes();
+        if !matches!(changes.leadership(), Leadership::ThisNodeUnconfirmed { .. }) {
+            return raft.transfer_leader(to).await;
         }
+        tokio::spawn(async move {
+            changes.wait_for_reelection().await;
+            raft.transfer_leader(to).await;
+        });
     }
 }
 
@@ -764,13 +767,11 @@ mod tests {
         while consensus.engine.full_raft().is_none() {
             assert!(changes.changed().await);
         }
-        assert_eq!(
-            consensus.leadership(),
-            Leadership::ThisNodeUnconfirmed {
-                node: NODE,
-                term: 1
-            }
-        );
+        // No peer votes, so the leader's claim expires.
+        while changes.leadership() != (Leadership::Unknown { term: 2 }) {
+            assert_eq!(changes.leadership().confirmed(), None);
+            assert!(changes.changed().await);
+        }
         assert!(!consensus.is_on_fast_path());
         consensus.stop().await;
     }
@@ -779,19 +780,14 @@ mod tests {
     async fn lead_alone_on_full_raft(store: &Store) -> Consensus {
         let consensus = open_with(store, [NODE; 3], true).await;
         consensus.fall_back().await.unwrap();
-        wait_until_leading(&consensus).await;
+        wait_until_leading(&consensus, 2).await;
         consensus
     }
 
-    const LEADING: Leadership = Leadership::ThisNode {
-        node: NODE,
-        term: 1,
-    };
-
-    async fn wait_until_leading(consensus: &Consensus) {
+    async fn wait_until_leading(consensus: &Consensus, term: u64) {
         let mut changes = consensus.leader_changes();
-        while changes.leadership() != LEADING {
-            assert_eq!(consensus.term(), 1, "there is no election");
+        while changes.leadership() != (Leadership::ThisNode { node: NODE, term }) {
+            assert!(consensus.term() <= term, "there is only one election");
             assert!(changes.changed().await);
         }
     }
@@ -803,13 +799,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_leader_keeps_its_term_through_fall_backs_and_returns() {
+    async fn a_leader_is_reelected_after_a_fall_back_and_returns_in_that_term() {
         let (_dir, store) = store();
         let consensus = lead_alone_on_full_raft(&store).await;
         let mut changes = consensus.leader_changes();
         let watching = async {
             while changes.changed().await {
-                assert_eq!(changes.leadership(), LEADING);
+                assert_eq!(
+                    changes.leadership(),
+                    Leadership::ThisNode {
+                        node: NODE,
+                        term: 2
+                    }
+                );
             }
         };
         let returning = async {
@@ -825,7 +827,7 @@ mod tests {
         }
         assert!(consensus.is_settled());
         consensus.fall_back().await.unwrap();
-        wait_until_leading(&consensus).await;
+        wait_until_leading(&consensus, 3).await;
         consensus.stop().await;
     }
 

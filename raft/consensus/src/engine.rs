@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use accord_machine::Kind;
 use accord_runtime::lock::lock;
-use accord_runtime::pause;
 use accord_runtime::vital;
 use accord_transport::NodeId;
 use tokio::sync::watch;
@@ -39,10 +38,9 @@ use crate::openraft::FullRaft;
 use crate::openraft::membership;
 use crate::parts::ReplicaParts;
 
-/// The timeout of one attempt to have a quorum confirm a leader that continues with full Raft.
-const RESUME_WAIT_MAX: Duration = Duration::from_secs(2);
-/// The delay before the next attempt.
-const RESUME_PAUSE: Duration = Duration::from_millis(250);
+/// The time for which a leader that has fallen back still counts as the leader while it campaigns for the next term.
+/// After it, the group is leaderless, and any replica may campaign.
+const REELECTION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 #[cfg(feature = "sim")]
 use crate::sim::restores_leaders;
@@ -342,32 +340,20 @@ impl Engine {
         let raft = started.inspect_err(|_| {
             self.transition(Trigger::StartFailed, None);
         })?;
-        if self.transition(Trigger::Started, Some(raft.clone())) == Some(State::FullRaft)
-            && let Leadership::ThisNodeUnconfirmed { .. } = self.leadership()
+        if self.transition(Trigger::Started, Some(raft)) == Some(State::FullRaft)
+            && self.parts.knowledge().resumes
         {
-            let resuming = resume(Arc::downgrade(self), raft);
-            tokio::spawn(vital::task("resumption", resuming));
+            let waiting = await_reelection(Arc::downgrade(self), self.leader_changes());
+            tokio::spawn(vital::task("reelection", waiting));
         }
         Ok(())
     }
 }
 
-/// Retries until a quorum confirms a leader that continues its term with full Raft, or until the leader is deposed.
-/// Meanwhile the leader rejects writes, and its heartbeats keep the followers from campaigning.
-async fn resume(engine: Weak<Engine>, raft: FullRaft) {
-    loop {
-        let is_confirmed = raft.confirm_leader(RESUME_WAIT_MAX).await;
-        let Some(engine) = engine.upgrade() else {
-            return;
-        };
-        if is_confirmed {
-            return engine.parts.learn(Knowledge::confirmed_by_quorum);
-        }
-        let resumes = matches!(engine.leadership(), Leadership::ThisNodeUnconfirmed { .. });
-        if !resumes || engine.state() != State::FullRaft {
-            return;
-        }
-        drop(engine);
-        pause(RESUME_PAUSE).await;
+/// Ends the claim of a leader that has fallen back, once its campaign is decided or has timed out.
+async fn await_reelection(engine: Weak<Engine>, mut changes: LeaderChanges) {
+    let _ = tokio::time::timeout(REELECTION_WAIT_MAX, changes.wait_for_reelection()).await;
+    if let Some(engine) = engine.upgrade() {
+        engine.parts.learn(Knowledge::end_reelection);
     }
 }

@@ -52,6 +52,13 @@ impl LeaderChanges {
         has_switched
     }
 
+    /// Waits while this node is a leader that has fallen back and campaigns for the next term.
+    pub(crate) async fn wait_for_reelection(&mut self) {
+        while matches!(self.leadership(), Leadership::ThisNodeUnconfirmed { .. })
+            && self.changed().await
+        {}
+    }
+
     pub fn leadership(&self) -> Leadership {
         // `self.reports` may belong to an earlier instance of full Raft.
         let view = (self.status.borrow().full_raft.as_ref()).map(|raft| raft.reports().view());

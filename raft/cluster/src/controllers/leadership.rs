@@ -196,8 +196,8 @@ async fn complete_transfer(group: &GroupHandle) -> bool {
     }
 }
 
-/// Whether this node leads the group. Includes a leader that no quorum has confirmed yet, as happens just
-/// after a fall-back to full Raft.
+/// Whether this node leads the group. Includes a leader that campaigns for the next term because it has
+/// just fallen back to full Raft.
 fn leads(group: &Group) -> bool {
     let replica = group.open_replica();
     replica.is_some_and(|replica| replica.consensus.leadership().is_this_node())

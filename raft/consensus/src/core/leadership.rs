@@ -12,8 +12,7 @@ pub enum Leadership {
     FromDisk { node: NodeId, term: u64 },
     /// Another node, which has acted as the leader since this replica was opened.
     Confirmed { node: NodeId, term: u64 },
-    /// This node resumes its term on full Raft, which rejects writes until a quorum has confirmed it. The replica
-    /// requests that confirmation itself.
+    /// This node has fallen back as the leader, and campaigns for the next term. It rejects writes meanwhile.
     ThisNodeUnconfirmed { node: NodeId, term: u64 },
     /// This node, and it takes writes.
     ThisNode { node: NodeId, term: u64 },
@@ -77,7 +76,7 @@ pub(crate) struct Knowledge {
     is_granted_by_full_raft: bool,
     /// The node of that vote has acted as the leader.
     pub(crate) is_confirmed: bool,
-    /// Whether this node leads by that vote, and no quorum has confirmed that on full Raft yet.
+    /// Whether this node leads by that vote, or has fallen back as that leader and is not re-elected yet.
     pub(crate) resumes: bool,
     pub(crate) is_on_fast_path: bool,
     /// Whether the replica is between full Raft and the fast path. It keeps its leader meanwhile.
@@ -123,8 +122,8 @@ impl Knowledge {
         self.resumes = true;
     }
 
-    /// Records that a quorum has confirmed this leader on full Raft. Ignores a confirmation that arrives after a return.
-    pub(crate) fn confirmed_by_quorum(&mut self) {
+    /// Records that the campaign after a fall back is over. Has no effect after a return.
+    pub(crate) fn end_reelection(&mut self) {
         self.resumes &= self.is_on_fast_path || self.is_returning;
     }
 
@@ -155,7 +154,11 @@ impl Knowledge {
         let full_raft = full_raft.filter(|_| !is_fast);
         let voted_term = self.vote.map_or(0, |vote| vote.term);
         let term = full_raft.map_or(0, |view| view.vote.term).max(voted_term);
-        if self.resumes && term == voted_term {
+        let is_undecided = full_raft.is_none_or(|view| {
+            let campaigns = view.vote.node == self.node && term - voted_term == 1;
+            !view.leads && (term == voted_term || campaigns)
+        });
+        if self.resumes && is_undecided {
             let node = self.node;
             return match is_fast {
                 true => Leadership::ThisNode { node, term },

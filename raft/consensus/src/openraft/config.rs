@@ -22,7 +22,7 @@ pub(super) fn config(options: &ConsensusOptions, group: u64) -> io::Result<Confi
         election_timeout_min: millis(options.election_timeout),
         election_timeout_max: millis(options.election_timeout) * 2,
         enable_pre_vote: Some(true),
-        // `FullRaft::start` enables elections once a leader has resumed its term.
+        // `FullRaft::start` enables elections after the campaign of a leader that has fallen back.
         enable_elect: false,
         // A replica that lost its disk returns with a shorter log (docs/adr/0012). Allowing that only once is not
         // enough, because responses to older requests may report the loss again. Lowering a match index is always

@@ -3,14 +3,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use accord_storage as storage;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use bytes::Bytes;
 use openraft::Raft;
-use openraft::ReadPolicy;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
@@ -19,7 +17,6 @@ use openraft::raft::ClientWriteResult;
 use openraft::raft::TransferLeaderRequest;
 use openraft::raft::VoteRequest;
 use openraft::raft::VoteResponse;
-use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::watch;
 
@@ -66,35 +63,34 @@ impl FullRaft {
     /// If the group's state cannot be read.
     pub(crate) async fn start(parts: &ReplicaParts, may_campaign: bool) -> io::Result<FullRaft> {
         let state_machine = StateMachine::new(parts.load_applier()?)?;
-        let config = Arc::new(config(&parts.options, parts.group.id().0)?);
+        let config = config(&parts.options, parts.group.id().0)?;
         let (stopped, machine) = (watch::Sender::new(false), state_machine.watch_drop());
-        let network = Network::new(parts, stopped.subscribe());
-        let log = LogStore::new(parts.group.clone()).without_lease();
         let start_vote = parts.group.vote();
-        let raft = Raft::new(parts.options.node, config, network, log, state_machine).await;
+        let led = start_vote.filter(|_| may_campaign && parts.knowledge().resumes);
+        let network = Network::new(parts, led.map(|vote| vote.term), stopped.subscribe());
+        let log = LogStore::new(parts.group.clone()).without_lease();
+        let raft = Raft::new(
+            parts.options.node,
+            Arc::new(config),
+            network,
+            log,
+            state_machine,
+        )
+        .await;
         let full_raft = FullRaft {
             raft: raft.map_err(io::Error::other)?,
             start_vote,
             stopped,
             machine,
         };
-        if let Some(vote) = start_vote.filter(|_| parts.knowledge().resumes) {
-            full_raft.resume(vote, parts.group.log_state().last).await?;
+        if led.is_some() {
+            // openraft leads only a term that it has won itself. A pre-vote would fail on this node's own lease.
+            full_raft.campaign(false).await;
         }
         if may_campaign {
             full_raft.allow_elections();
         }
         Ok(full_raft)
-    }
-
-    /// Makes openraft lead the term of `vote`, which this node has led in this process, and so with its whole log.
-    ///
-    /// openraft never resumes a term by itself, but it leads when it accepts a committed vote for its own node. An
-    /// election instead would stall writes, and restart the channel's running jobs.
-    async fn resume(&self, vote: storage::Vote, last: Option<storage::LogId>) -> io::Result<()> {
-        let request = VoteRequest::new(types::vote(vote), last.map(types::log_id));
-        let response = self.raft.vote(request).await;
-        response.map(drop).map_err(io::Error::other)
     }
 
     /// Stops openraft. When this returns, it queues no more writes.
@@ -188,12 +184,6 @@ impl FullRaft {
 
     pub(crate) async fn transfer_leader(&self, to: NodeId) {
         let _ = self.raft.trigger().transfer_leader(to).await;
-    }
-
-    /// Whether a quorum has answered this leader, which renews the lease that its writes need.
-    pub(crate) async fn confirm_leader(&self, within: Duration) -> bool {
-        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(within);
-        self.raft.get_read_log_id(option).await.is_ok()
     }
 
     pub(crate) async fn propose(&self, batch: Bytes, responder: Responder) {

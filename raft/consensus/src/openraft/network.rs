@@ -56,17 +56,24 @@ pub struct Network {
     overdue_purge: Arc<AtomicU64>,
     copies: Copies,
     peer: PeerOf,
+    /// The term that this node led when it fell back.
+    led_term: Option<u64>,
     /// Set when openraft has stopped.
     stopped: watch::Receiver<bool>,
 }
 
 impl Network {
-    pub fn new(parts: &ReplicaParts, stopped: watch::Receiver<bool>) -> Self {
+    pub fn new(
+        parts: &ReplicaParts,
+        led_term: Option<u64>,
+        stopped: watch::Receiver<bool>,
+    ) -> Self {
         Network {
             group: parts.group.id().0,
             overdue_purge: Arc::clone(&parts.overdue_purge),
             copies: parts.copies.clone(),
             peer: Arc::clone(&parts.peer),
+            led_term,
             stopped,
         }
     }
@@ -156,7 +163,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = wire::encode_vote_request(self.group, &request.into());
+        let previous_term = request.vote.leader_id.term.checked_sub(1);
+        let mut candidacy = wire::Candidacy::from(request);
+        // A leader that falls back transfers leadership to itself. Without the flag, an older follower would reject
+        // it because of its own lease.
+        candidacy.is_transfer |= self
+            .network
+            .led_term
+            .is_some_and(|led| Some(led) == previous_term);
+        let body = wire::encode_vote_request(self.group, &candidacy);
         let answer = self.call(kind::VOTE, body, option.soft_ttl()).await?;
         wire::decode_vote_response(&answer).map_err(|error| unreachable(&error.to_string()))
     }

@@ -50,7 +50,7 @@ impl Reconfiguration {
     pub(crate) async fn begin(
         full_raft: FullRaft,
     ) -> Result<Reconfiguration, ReconfigurationError> {
-        // A leader that has just fallen back has appended a blank entry, and openraft rejects changes until that is
+        // A newly elected leader has appended a blank entry, and openraft rejects changes until that is
         // committed. After a failure here, the first change reports the error.
         let committed = full_raft.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         let _ = tokio::time::timeout(BLANK_ENTRY_WAIT_MAX, committed).await;

@@ -22,7 +22,7 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
         let mut last_leader = changes.leadership().likely();
         while !*released.borrow() {
             let leadership = changes.leadership();
-            // This also counts a local leader that still waits for a quorum to confirm it.
+            // This also counts a local leader that has fallen back and campaigns for the next term.
             let has_leader = leadership.confirmed().is_some() || leadership.is_this_node();
             // Competing candidates can depose the winner. Some replica must then start a new election.
             if had_leader

@@ -30,25 +30,31 @@ fn another_leader_is_confirmed_only_by_acting() {
 }
 
 #[test]
-fn a_leader_that_falls_back_is_unconfirmed_until_a_quorum_answers() {
+fn a_leader_that_falls_back_is_unconfirmed_until_its_campaign_is_decided() {
     let mut knowledge = Knowledge::new(2, Some(vote(1, 2, true)), false);
     assert_eq!(knowledge.leadership(None), Unknown { term: 1 }, "restarted");
     knowledge.is_on_fast_path = true;
     knowledge.elected(2);
     assert_eq!(knowledge.leadership(None), ThisNode { node: 2, term: 2 });
     knowledge.is_on_fast_path = false;
-    for view in [None, report(0, None), report(2, Some(2))] {
+    let campaigning = Some(FullRaftView {
+        vote: vote(3, 2, false),
+        leader: None,
+        leads: false,
+    });
+    for (view, term) in [(None, 2), (report(0, None), 2), (campaigning, 3)] {
         assert_eq!(
             knowledge.leadership(view),
-            ThisNodeUnconfirmed { node: 2, term: 2 }
+            ThisNodeUnconfirmed { node: 2, term }
         );
     }
     assert_eq!(knowledge.leadership(report(3, None)), Unknown { term: 3 });
-    knowledge.confirmed_by_quorum();
     assert_eq!(
-        knowledge.leadership(report(2, Some(2))),
-        ThisNode { node: 2, term: 2 }
+        knowledge.leadership(report(3, Some(2))),
+        ThisNode { node: 2, term: 3 }
     );
+    knowledge.end_reelection();
+    assert_eq!(knowledge.leadership(campaigning), Unknown { term: 3 });
 }
 
 #[test]
@@ -56,7 +62,7 @@ fn a_return_keeps_the_leader_unless_full_raft_has_voted_meanwhile() {
     let leading = report(2, Some(2));
     let mut knowledge = Knowledge::new(2, Some(vote(1, 1, true)), false);
     knowledge.begin_return(leading.unwrap());
-    knowledge.confirmed_by_quorum();
+    knowledge.end_reelection();
     for view in [leading, None] {
         assert_eq!(knowledge.leadership(view), ThisNode { node: 2, term: 2 });
     }

@@ -62,6 +62,7 @@ pub enum Step {
         node: NodeId,
         last: LogId,
     },
+    /// A leader keeps its term, as older versions do. [`Step::FullRaftCampaign`] is the fall back of this version.
     FallBack,
     /// From full Raft to the fast path, whether or not the other replicas have caught up.
     Return,
@@ -185,14 +186,16 @@ impl Node {
                 add(Step::Crash { version, down }, Cost::Fault(Fault::Crash));
             }
         }
-        steps.extend(self.full_raft_steps(may_campaign, instance));
+        steps.extend(self.full_raft_steps(instance));
         steps
     }
 
-    fn full_raft_steps(&self, may_campaign: bool, instance: &Instance) -> Vec<(Step, Cost)> {
+    fn full_raft_steps(&self, instance: &Instance) -> Vec<(Step, Cost)> {
         let mut steps = Vec::new();
         let contents = self.disk.visible();
         let configuration = contents.configuration();
+        // A fast-path leader campaigns when it falls back.
+        let may_campaign = (self.core().is_some() || !self.leads()) && self.term() < instance.terms;
         if may_campaign && configuration.all_voters().contains(self.id) {
             for voters in configuration.electorates(self.id) {
                 steps.push((Step::FullRaftCampaign { voters }, Cost::Election));

@@ -123,6 +123,7 @@ impl<'a> Shell<'a> {
             Step::FallBack => drop(self.fall_back()),
             Step::Return => self.return_to_fast_path(),
             Step::FullRaftCampaign { voters } => {
+                self.node.knowledge.resumes = false;
                 let (raft, disk) = self.fall_back();
                 let rpc = raft.campaign(disk);
                 for voter in voters.iter() {

@@ -43,7 +43,7 @@ impl Textbook {
             leads,
             ..Textbook::follower(node)
         };
-        if leads {
+        if leads && disk.visible().last().term != disk.visible().vote.term {
             raft.propose(BLANK, disk);
         }
         raft
