@@ -30,9 +30,12 @@ use crate::engine_state::Trigger;
 use crate::openraft::FullRaft;
 use crate::openraft::membership;
 
-/// The time for which a leader holds proposals while its entries reach all voters. It allows for a round trip between
-/// continents. After it, the leader stays on full Raft.
-const REPLICATION_WAIT_MAX: Duration = Duration::from_millis(200);
+/// The time for which a leader holds proposals while its entries reach all voters. After it, the leader stays on full
+/// Raft. It allows for the slow commits of an overloaded node, which gains most from the fast path.
+const REPLICATION_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The time that a leader waits for its slowest follower after the commit, unless the commit itself took longer. It
+/// allows for a round trip between continents.
+const FOLLOWER_WAIT: Duration = Duration::from_millis(200);
 /// The time for which a leader holds proposals during the switch, which usually takes a millisecond. After it, they are
 /// rejected as during a fall back, so that a stalled disk does not block the lane.
 const SWITCH_WAIT_MAX: Duration = Duration::from_millis(300);
@@ -56,7 +59,11 @@ impl Engine {
         lock(&self.schedule).record_attempt(Instant::now());
         let replicated = async {
             let held = self.proposals.lock().await;
-            raft.wait_until_replicated().await.then_some(held)
+            let began = Instant::now();
+            let last = raft.wait_until_applied().await?;
+            let patience = FOLLOWER_WAIT.max(began.elapsed());
+            let is_stored = timeout(patience, raft.wait_until_stored_by_all(last)).await;
+            (is_stored == Ok(true)).then_some(held)
         };
         let Ok(Some(_held)) = timeout(REPLICATION_WAIT_MAX, replicated).await else {
             return;

@@ -12,6 +12,7 @@ use openraft::Raft;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ClientWriteError;
+use openraft::metrics::RaftDataMetrics;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::TransferLeaderRequest;
@@ -132,29 +133,39 @@ impl FullRaft {
             .collect()
     }
 
-    /// Waits until all earlier proposals are applied here and stored on every member. Returns false if this node
-    /// stops leading.
-    pub(crate) async fn wait_until_replicated(&self) -> bool {
+    /// Waits until all earlier proposals are applied, and returns the last index. Returns `None` if this node stops
+    /// leading.
+    pub(crate) async fn wait_until_applied(&self) -> Option<u64> {
         // This request follows the proposals in openraft's queue.
         let last = self
             .raft
             .with_raft_state(|state| state.log_ids.last().copied());
-        let Ok(last) = last.await else {
-            return false;
-        };
+        let last = last.await.ok()??;
+        let is_applied = self.wait_as_leader(|metrics| metrics.last_applied >= Some(last));
+        is_applied.await.then(|| last.index())
+    }
+
+    /// Waits until every member has stored the entry `index`. Returns false if this node stops leading.
+    pub(crate) async fn wait_until_stored_by_all(&self, index: u64) -> bool {
+        self.wait_as_leader(|metrics| {
+            let mut matched = metrics.replication.iter().flatten();
+            matched.all(|(_, last)| last.is_some_and(|last| last.index() >= index))
+        })
+        .await
+    }
+
+    async fn wait_as_leader(
+        &self,
+        condition: impl Fn(&RaftDataMetrics<TypeConfig>) -> bool,
+    ) -> bool {
         let mut metrics = self.raft.data_metrics();
         loop {
-            {
+            let (leads, is_met) = {
                 let metrics = metrics.borrow_watched();
-                let Some(matched) = &metrics.replication else {
-                    return false;
-                };
-                if metrics.last_applied == last && matched.values().all(|it| *it == last) {
-                    return true;
-                }
-            }
-            if metrics.changed().await.is_err() {
-                return false;
+                (metrics.replication.is_some(), condition(&metrics))
+            };
+            if !leads || is_met || metrics.changed().await.is_err() {
+                return leads && is_met;
             }
         }
     }
