@@ -1,8 +1,7 @@
-//! A leader whose follower has lost its log (docs/adr/0012), and reports that more than once.
+//! Tests a leader whose follower has lost its log (docs/adr/0012), and reports that more than once.
 //!
-//! The leader is openraft with this crate's configuration, log store and state machine. A follower is
-//! a list of what it holds, and an answer of it can be kept on its way for as long as a test likes.
-//! No timer ends within a test: who leads, and when a heartbeat is sent, is said.
+//! The leader is openraft with this crate's configuration, log store and state machine. A follower is a list of log
+//! ids, and a test can delay its responses. No timer expires: the tests trigger elections and heartbeats.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -85,9 +84,7 @@ struct Memory {
     /// Until it says yes.
     keeps: Option<Keeps>,
     is_kept: bool,
-    /// Requests with entries that it has taken.
-    taken: u64,
-    /// Those among them that brought what it held already.
+    /// The number of accepted requests that repeated entries which it already had.
     repeated: u64,
     /// What the last heartbeat takes it to hold.
     believed: Option<LogId>,
@@ -113,7 +110,6 @@ impl Memory {
             return (Err(AppendError::Conflict { log_id, hint: None }), is_kept);
         }
         if !request.entries.is_empty() {
-            self.taken += 1;
             self.repeated += u64::from(next < self.log.len());
             self.log.truncate(next);
             self.log
@@ -225,8 +221,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// `keeps` is the third's.
-    async fn start(keeps: Option<Keeps>) -> Cluster {
+    async fn start() -> Cluster {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Options::new(dir.path(), "forgetful", LEADER)).unwrap();
         let group = store.group(GroupId(7)).unwrap();
@@ -242,7 +237,6 @@ impl Cluster {
         group.append(before.into_iter().map(stored_entry).collect(), done);
         written.wait().await.unwrap();
         let (second, third) = (Follower::new(log.clone()), Follower::new(log));
-        third.change(|memory| memory.keeps = keeps);
         let followers = [(SECOND, second.clone()), (THIRD, third.clone())];
         let options = ConsensusOptions {
             node: LEADER,
@@ -316,6 +310,26 @@ impl Cluster {
         }
     }
 
+    /// Writes an entry, and delays the third follower's acknowledgement of it.
+    async fn write_with_delayed_acknowledgement(&self) {
+        let matched = Some(self.write().await);
+        self.heartbeats_until(|third| third.believed == matched)
+            .await;
+        let keeps: Keeps = Box::new(|_, asked| asked == Asked::Entries);
+        self.third.change(|third| third.keeps = Some(keeps));
+        self.write().await;
+        self.until(|third| third.is_kept).await;
+    }
+
+    /// Empties the third follower's log, waits until a heartbeat has told the leader, and then releases the delayed
+    /// acknowledgement.
+    async fn lose_the_third_log(&self) {
+        self.third.change(|third| third.log.clear());
+        self.heartbeats_until(|third| third.believed.is_none())
+            .await;
+        self.third.change(|third| third.is_kept = false);
+    }
+
     /// A write that is committed with the third's help, so that whatever the leader counts is there.
     async fn write_with_the_third(&self) {
         self.second.change(|memory| memory.is_silent = true);
@@ -343,7 +357,7 @@ fn entries() -> Vec<Entry> {
 /// when the follower holds everything again.
 #[tokio::test]
 async fn a_loss_that_is_reported_again_after_it_was_mended_does_not_stop_the_leader() {
-    let cluster = Cluster::start(None).await;
+    let cluster = Cluster::start().await;
     let last = cluster.write().await;
     let loses_all: Keeps = Box::new(move |third, asked| {
         let comes = asked == Asked::Heartbeat && third.believed == Some(last);
@@ -362,46 +376,28 @@ async fn a_loss_that_is_reported_again_after_it_was_mended_does_not_stop_the_lea
     cluster.write_with_the_third().await;
 }
 
-/// A follower takes entries, loses them with all others, and says so to a heartbeat; the answer that
-/// it had taken them is read after that.
+/// A follower acknowledges entries, and then reports the loss of its log to a heartbeat. The acknowledgement arrives
+/// last.
 #[tokio::test]
 async fn a_loss_that_an_older_answer_denies_is_found_again_and_does_not_stop_the_leader() {
-    // The second request with entries goes out when the answer to the first has been read.
-    let keeps: Keeps = Box::new(|third, asked| asked == Asked::Entries && third.taken == 1);
-    let cluster = Cluster::start(Some(keeps)).await;
-    cluster.until(|third| third.is_kept).await;
-    let heartbeats = cluster.third.change(|third| {
-        third.log.clear();
-        third.heartbeats
-    });
-    // What a heartbeat says shows whether the leader has read the answer to one before.
-    cluster
-        .heartbeats_until(|third| third.heartbeats > heartbeats && third.believed.is_none())
-        .await;
-    cluster.third.change(|third| third.is_kept = false);
+    let cluster = Cluster::start().await;
+    cluster.write_with_delayed_acknowledgement().await;
+    cluster.lose_the_third_log().await;
     cluster.write_with_the_third().await;
 }
 
-/// A heartbeat reports the loss, and the leader purges its log and sends a snapshot. The old append stream resumes
-/// only then. Its entries are gone, but the follower no longer reports a conflict.
+/// A follower loses its log while a purge waits for its append stream. That stream must end, so that the leader can
+/// purge, send a snapshot and start another.
 #[tokio::test]
 async fn a_stream_that_a_snapshot_has_overtaken_is_replaced() {
-    let cluster = Cluster::start(None).await;
-    let matched = Some(cluster.write().await);
-    cluster
-        .heartbeats_until(|third| third.believed == matched)
-        .await;
-    let keeps: Keeps = Box::new(|_, asked| asked == Asked::Entries);
-    cluster.third.change(|third| third.keeps = Some(keeps));
-    cluster.write().await;
-    cluster.until(|third| third.is_kept).await;
+    let cluster = Cluster::start().await;
+    cluster.write_with_delayed_acknowledgement().await;
     let last = cluster.write().await;
     cluster.request_purge(last).await;
-    cluster.third.change(|third| third.log.clear());
+    cluster.lose_the_third_log().await;
     cluster
-        .heartbeats_until(|third| third.believed == Some(last))
+        .heartbeats_until(|third| third.believed >= Some(last))
         .await;
-    cluster.third.change(|third| third.is_kept = false);
     let written = tokio::time::timeout(Duration::from_secs(60), cluster.write_with_the_third());
     written.await.expect("the follower receives entries again");
 }
