@@ -57,7 +57,16 @@ pub(super) fn decode_first<'a, T: bincode::BorrowDecode<'a, ()>>(
 
 /// Encodes a record: the version byte, then the value.
 pub(super) fn encode_record(version: u8, value: &impl bincode::Encode) -> Vec<u8> {
-    let mut record = Vec::with_capacity(RECORD_CAPACITY_BYTES);
+    encode_long_record(version, value, 0)
+}
+
+/// Like [`encode_record`], and allocates `extra_bytes` more in advance.
+pub(super) fn encode_long_record(
+    version: u8,
+    value: &impl bincode::Encode,
+    extra_bytes: usize,
+) -> Vec<u8> {
+    let mut record = Vec::with_capacity(RECORD_CAPACITY_BYTES + extra_bytes);
     record.push(version);
     bincode::encode_into_std_write(value, &mut record, CONFIG)
         .expect("our types always encode into memory");

@@ -56,8 +56,8 @@ pub use directory::{Channel, DirectoryMachine, Node, Server};
 pub use operation::{ApplyResult, NoRejection, OpResult, Operation, ToCommand};
 pub use overlay::Overlay;
 pub use part::{
-    BatchError, COMMANDS_PER_PART_MAX, EncodedCommand, PART_HEADER_BYTES, Part, PartBuilder,
-    PartHeader, PartRef, SessionId,
+    BatchError, COMMANDS_PER_PART_MAX, EncodedCommand, KEPT_PARTS_MAX, PART_HEADER_BYTES, Part,
+    PartBuilder, PartHeader, PartRef, SessionId,
 };
 pub use pos::{Pos, PosError};
 pub use response::{EncodedResult, Response, decode_responses, encode_responses};

@@ -3,7 +3,8 @@
 //! The header has a fixed size, so a leader can validate and join parts without decoding their commands.
 //!
 //! ```text
-//! part     version u8 | session | first u64 LE | command count u16 LE | command*
+//! part     format u8 | session | first u64 LE | command count u16 LE | command*
+//! format   kept parts (high 4 bits) | version (low 4 bits)
 //! session  node u64 LE | sequence u128 LE
 //! ```
 //!
@@ -21,6 +22,8 @@ use super::codec::PART_BYTES_MAX;
 
 /// The maximum number of commands in a part.
 pub const COMMANDS_PER_PART_MAX: usize = 4096;
+/// The maximum number of a session's parts whose results a group stores.
+pub const KEPT_PARTS_MAX: u8 = 8;
 /// The size of a part's header.
 pub const PART_HEADER_BYTES: usize = 1 + 8 + 16 + 8 + 2;
 
@@ -91,6 +94,10 @@ pub struct PartHeader {
     pub first: u64,
     /// The number of commands, from 1 to [`COMMANDS_PER_PART_MAX`].
     pub count: u16,
+    /// The number of the session's last parts, including this one, whose results the group must store. The sender
+    /// confirms that it has the results of all earlier parts. It is at most [`KEPT_PARTS_MAX`], and is 0 below
+    /// [`RESULTS_LEVEL`](crate::directory::RESULTS_LEVEL), because older programs reject any other value.
+    pub kept_parts: u8,
 }
 
 impl PartHeader {
@@ -105,7 +112,7 @@ impl PartHeader {
         if part.len() > PART_BYTES_MAX {
             return Err(BatchError::TooLarge);
         }
-        let (version, rest) = split::<1>(part).ok_or(BatchError::Malformed)?;
+        let ([format], rest) = split::<1>(part).ok_or(BatchError::Malformed)?;
         let (node, rest) = split::<8>(rest).ok_or(BatchError::Malformed)?;
         let (sequence, rest) = split::<16>(rest).ok_or(BatchError::Malformed)?;
         let (first, rest) = split::<8>(rest).ok_or(BatchError::Malformed)?;
@@ -117,12 +124,13 @@ impl PartHeader {
             },
             first: u64::from_le_bytes(first),
             count: u16::from_le_bytes(count),
+            kept_parts: format >> 4,
         };
         let countable = header.session.sequence >= 1
             && (1..=COMMANDS_PER_PART_MAX).contains(&usize::from(header.count))
             && header.first >= 1
             && header.first.checked_add(u64::from(header.count)).is_some();
-        if version != [PART_VERSION] || !countable {
+        if format & 0x0f != PART_VERSION || header.kept_parts > KEPT_PARTS_MAX || !countable {
             return Err(BatchError::Malformed);
         }
         Ok((header, rest))
@@ -169,9 +177,21 @@ impl PartBuilder {
                 session,
                 first,
                 count: 0,
+                kept_parts: 0,
             },
             part,
         }
+    }
+
+    /// Sets [`PartHeader::kept_parts`].
+    ///
+    /// # Panics
+    /// If `kept_parts` exceeds [`KEPT_PARTS_MAX`].
+    #[must_use]
+    pub fn keeping(mut self, kept_parts: u8) -> Self {
+        assert!(kept_parts <= KEPT_PARTS_MAX);
+        self.header.kept_parts = kept_parts;
+        self
     }
 
     /// Adds the next command.
@@ -222,7 +242,7 @@ impl PartBuilder {
             return Err(BatchError::Empty);
         }
         let mut header = &mut self.part[..PART_HEADER_BYTES];
-        header.put_u8(PART_VERSION);
+        header.put_u8(self.header.kept_parts << 4 | PART_VERSION);
         header.put_u64_le(self.header.session.node);
         header.put_u128_le(self.header.session.sequence);
         header.put_u64_le(self.header.first);
@@ -298,6 +318,7 @@ mod tests {
 
     use super::*;
     use crate::encode_part;
+    use crate::testing::encode_part_keeping;
 
     const SESSION: SessionId = SessionId {
         node: 1,
@@ -322,6 +343,11 @@ mod tests {
         let header = [&[2], &node[..], &sequence, &rest].concat();
         assert_eq!(part, [&header[..], b"\x01a\x02bc"].concat());
         assert_eq!(header.len(), PART_HEADER_BYTES);
+
+        let keeping = encode_part_keeping(session, 3, 8, &["a", "bc"]).unwrap();
+        assert_eq!(keeping, [&[0x82], &part[1..]].concat());
+        let too_many = [&[0x92], &part[1..]].concat();
+        assert_eq!(Part::peek(&too_many.into()), Err(BatchError::Malformed));
     }
 
     #[test]
@@ -371,11 +397,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(node: u64, sequence in 1..=u128::MAX, first in 1..u64::MAX / 2, texts in proptest::collection::vec(".{0,20}", 1..20)) {
+        fn round_trip(node: u64, sequence in 1..=u128::MAX, first in 1..u64::MAX / 2, kept_parts in 0..=KEPT_PARTS_MAX, texts in proptest::collection::vec(".{0,20}", 1..20)) {
             let session = SessionId { node, sequence };
-            let part = encode_part(session, first, &texts).unwrap();
+            let part = encode_part_keeping(session, first, kept_parts, &texts).unwrap();
             let count = texts.len() as u16;
-            prop_assert_eq!(Part::peek(&part), Ok(PartHeader { session, first, count }));
+            prop_assert_eq!(Part::peek(&part), Ok(PartHeader { session, first, count, kept_parts }));
             let read = PartRef::read(&part);
             prop_assert_eq!(read.slots(), texts.len());
             prop_assert_eq!(read.commands::<&str>().unwrap(), texts);

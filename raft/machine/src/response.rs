@@ -52,9 +52,9 @@ pub(crate) mod tag {
 /// The state machine's response to one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// The operation ran, and was accepted or rejected.
+    /// The operation ran, now or in an earlier entry, and was accepted or rejected.
     Applied(EncodedResult),
-    /// An earlier entry already applied this command. Sessions do not store results.
+    /// An earlier entry already applied this command, and its result is not stored.
     Repeated,
     /// Not applied: earlier commands of the session are missing.
     OutOfTurn {
@@ -159,6 +159,11 @@ impl Response {
     #[must_use]
     pub fn of<O: Operation>(result: &OpResult<O>) -> Self {
         Self::Applied(EncodedResult::new::<O>(result))
+    }
+
+    /// Returns whether the response is at most as large as the result of a post.
+    pub(crate) fn is_small(&self) -> bool {
+        !matches!(self, Self::Applied(EncodedResult(Stored::Boxed(_))))
     }
 }
 

@@ -5,7 +5,8 @@
 //! duplicates and gaps.
 //!
 //! The state machine stores one row per node, with the node's newest session and the last counter processed
-//! (Raft dissertation, section 6.3). It skips duplicates and rejects commands that follow a gap.
+//! (Raft dissertation, section 6.3). It rejects commands that follow a gap, and responds to a duplicate with its
+//! stored result (`results.rs`).
 //!
 //! Invariants:
 //! - A command is applied at most once, and only after all earlier commands of its session. Session rows
@@ -16,36 +17,77 @@
 //!   rejected, because no cluster has that many nodes.
 //! - After each batch, the sessions in memory match the rows.
 
+mod results;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use accord_types::{Order, Table};
-use bincode::{BorrowDecode, Decode, Encode};
+use bincode::BorrowDecode;
 
 use super::batch::Batch;
 use super::cluster::NODES_MAX;
-use super::part::{PartHeader, PartRef};
+use super::part::{KEPT_PARTS_MAX, PartHeader};
 use super::{Applied, MachineError, Overlay, PartResponses, Response, View, codec};
+use results::{Results, RowKeys, Runs};
+
+pub(crate) use results::StoredResult;
 
 /// The first byte of a session's key in `Table::State`, in both state machines.
 pub(super) const SESSION_TAG: u8 = 0x02;
 /// Version 2 has one row for each node.
 const SESSION_VERSION: u8 = 2;
+/// Version 3 adds results. A session without stored results has a row of version 2.
+const SESSION_WITH_RESULTS_VERSION: u8 = 3;
+
+/// A command of a group's state machine.
+pub(crate) trait SessionCommand {
+    /// The first byte of the keys of the rows that hold results.
+    const RESULTS_TAG: u8;
+
+    /// Rebuilds this command's response from its stored form. Returns `None` if the two do not match.
+    fn restore_response(&self, stored: StoredResult) -> Option<Response>;
+}
+
+/// The response to a command that ran, and its stored form unless the whole response is stored.
+pub(crate) type Executed = (Response, Option<StoredResult>);
 
 /// The progress of a node's newest session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Session {
     /// The session's sequence number, at least 1.
     sequence: u128,
     /// The counter of the last processed command, at least 1.
     last: u64,
+    results: Results,
 }
 
 impl Session {
-    /// Returns whether valid parts could have produced this row.
-    fn is_valid(&self) -> bool {
+    fn encode(&self) -> Vec<u8> {
+        let progress = (self.sequence, self.last);
+        match self.results.is_empty() {
+            true => codec::encode_record(SESSION_VERSION, &progress),
+            false => codec::encode_long_record(
+                SESSION_WITH_RESULTS_VERSION,
+                &(progress, &self.results),
+                self.results.bytes_hint(),
+            ),
+        }
+    }
+
+    /// Returns `None` unless valid parts could have produced this row.
+    fn decode(row: &[u8]) -> Option<Session> {
+        let ((sequence, last), results) = match codec::decode_record(SESSION_VERSION, row) {
+            Ok(progress) => (progress, Results::default()),
+            Err(_) => codec::decode_record(SESSION_WITH_RESULTS_VERSION, row).ok()?,
+        };
         // `last + 1` must not overflow.
-        self.sequence > 0 && (1..u64::MAX).contains(&self.last)
+        let is_valid = sequence > 0 && (1..u64::MAX).contains(&last) && results.is_valid();
+        is_valid.then_some(Session {
+            sequence,
+            last,
+            results,
+        })
     }
 }
 
@@ -71,11 +113,14 @@ enum Sequencing {
 }
 
 /// Deletes the sessions of a restored group. The new cluster's nodes have not sent those commands.
-pub(super) fn delete_all(rows: &mut Overlay<'_>) -> Result<(), MachineError> {
-    let (from, to) = ([SESSION_TAG], [SESSION_TAG + 1]);
-    let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
-    for (key, _) in rows.scan(Table::State, from, to, Order::Ascending, NODES_MAX)? {
-        rows.delete(Table::State, key);
+pub(super) fn delete_all<C: SessionCommand>(rows: &mut Overlay<'_>) -> Result<(), MachineError> {
+    let rows_max = NODES_MAX * usize::from(KEPT_PARTS_MAX);
+    for tag in [SESSION_TAG, C::RESULTS_TAG] {
+        let (from, to) = ([tag], [tag + 1]);
+        let (from, to) = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
+        for (key, _) in rows.scan(Table::State, from, to, Order::Ascending, rows_max)? {
+            rows.delete(Table::State, key);
+        }
     }
     Ok(())
 }
@@ -83,7 +128,6 @@ pub(super) fn delete_all(rows: &mut Overlay<'_>) -> Result<(), MachineError> {
 impl Sessions {
     /// Loads the sessions from the rows.
     pub(super) fn load(view: &dyn View) -> Result<Self, MachineError> {
-        let damaged = |_| MachineError::Row("session");
         let from = [SESSION_TAG];
         let to = [SESSION_TAG + 1];
         // Read one extra row to detect a count above the limit.
@@ -100,23 +144,20 @@ impl Sessions {
         let mut sessions = BTreeMap::new();
         for (key, value) in rows {
             let node = parse_key(&key).ok_or(MachineError::Row("session"))?;
-            let session: Session =
-                codec::decode_record(SESSION_VERSION, &value).map_err(damaged)?;
-            if !session.is_valid() {
-                return Err(MachineError::Row("session"));
-            }
+            let session = Session::decode(&value).ok_or(MachineError::Row("session"))?;
             sessions.insert(node, session);
         }
         Ok(Self(sessions))
     }
 
     /// Processes the parts of a batch in order. Calls `act` with the slot of each command that is next in its
-    /// session, and responds to the other commands itself.
-    pub(super) fn apply_batch<'a, C: BorrowDecode<'a, ()>>(
+    /// session, and responds to the other commands itself. `now_ms` is the group's clock.
+    pub(super) fn apply_batch<'a, C: BorrowDecode<'a, ()> + SessionCommand>(
         &mut self,
         overlay: &mut Overlay<'_>,
         batch: &Batch<'a>,
-        mut act: impl FnMut(&mut Overlay<'_>, usize, &C) -> Result<Response, MachineError>,
+        now_ms: u64,
+        mut act: impl FnMut(&mut Overlay<'_>, usize, &C) -> Result<Executed, MachineError>,
     ) -> Result<Applied, MachineError> {
         let mut responses = Vec::with_capacity(batch.slots());
         let mut parts = Vec::with_capacity(batch.parts().len());
@@ -124,26 +165,46 @@ impl Sessions {
         for part in batch.parts() {
             let from = responses.len();
             let to = from + part.slots();
-            match part
+            let checked = part
                 .header()
-                .map(|header| self.check_sequence(&mut moved, header))
-            {
-                None => responses.push(Response::Malformed),
-                Some(Sequencing::Refused) => responses.resize(to, Response::Malformed),
-                Some(Sequencing::Unknown { newest }) => {
+                .map(|header| (header, self.check_sequence(&mut moved, header)));
+            match checked {
+                None | Some((_, Sequencing::Refused)) => responses.resize(to, Response::Malformed),
+                Some((_, Sequencing::Unknown { newest })) => {
                     responses.resize(to, Response::SessionUnknown { newest });
                 }
-                Some(Sequencing::Early { next }) => {
+                Some((_, Sequencing::Early { next })) => {
                     responses.resize(to, Response::OutOfTurn { next })
                 }
-                Some(Sequencing::Due { repeated }) => {
+                Some((header, Sequencing::Due { repeated })) => {
+                    let node = header.session.node;
+                    let session = self.0.get_mut(&node).expect("a due part has a session");
+                    let (results, keys) = (&mut session.results, row_keys::<C>(node));
+                    let (is_new, has_results) = (repeated < part.slots(), header.kept_parts > 0);
+                    let commands = (is_new || has_results).then(|| part.commands::<C>());
+                    let commands = commands.flatten().unwrap_or_default();
+                    if repeated > 0 && has_results {
+                        let stored = results.of_part(overlay, keys, header.first)?;
+                        responses.extend(commands.iter().take(repeated).zip(stored).map(restore));
+                    }
                     responses.resize(from + repeated, Response::Repeated);
+                    let mut runs = Runs::default();
                     // Borrow the commands. Each is as large as the largest operation, so a move is costly.
-                    for command in due_commands(part, repeated).iter().skip(repeated) {
-                        responses.push(act(overlay, responses.len(), command)?);
+                    for command in commands.iter().skip(repeated) {
+                        let (response, stored) = act(overlay, responses.len(), command)?;
+                        // A node resends only whole parts, so it never asks for the results of a part's end.
+                        if has_results && repeated == 0 {
+                            runs.push(
+                                stored.unwrap_or_else(|| StoredResult::Whole(response.clone())),
+                            );
+                        }
+                        responses.push(response);
                     }
                     // This adds responses only if the part could not be decoded.
                     responses.resize(to, Response::Malformed);
+                    if is_new {
+                        results.add(overlay, keys, (header, runs), now_ms);
+                    }
                 }
             }
             parts.push(PartResponses {
@@ -151,6 +212,7 @@ impl Sessions {
                 slots: from..to,
             });
         }
+        self.delete_expired_results::<C>(overlay, &mut moved, now_ms);
         self.write(overlay, &moved);
         Ok(Applied {
             responses,
@@ -164,7 +226,7 @@ impl Sessions {
     /// Checks a part against its session. If the session advances, adds its node to `moved`.
     fn check_sequence(&mut self, moved: &mut BTreeSet<u64>, part: PartHeader) -> Sequencing {
         let (node, sequence) = (part.session.node, part.session.sequence);
-        let known = self.0.get(&node).copied();
+        let known = self.0.get(&node);
         // 0 is not a valid sequence number, so it means "no session".
         let newest = known.map_or(0, |known| known.sequence);
         if sequence < newest || (sequence > newest && part.first != 1) {
@@ -183,7 +245,8 @@ impl Sessions {
         }
         let last = done.max(part.last());
         if last > done {
-            self.0.insert(node, Session { sequence, last });
+            let session = self.0.entry(node).or_default();
+            (session.sequence, session.last) = (sequence, last);
             moved.insert(node);
         }
         let repeated = (next - part.first).min(part.count.into());
@@ -192,21 +255,39 @@ impl Sessions {
         }
     }
 
-    /// Writes the row of each session that the batch advanced.
+    /// Deletes the results that no later part has confirmed, such as those of a removed node.
+    fn delete_expired_results<C: SessionCommand>(
+        &mut self,
+        overlay: &mut Overlay<'_>,
+        moved: &mut BTreeSet<u64>,
+        now_ms: u64,
+    ) {
+        for (node, session) in &mut self.0 {
+            if session.results.has_expired(now_ms) {
+                session.results.keep_last(overlay, row_keys::<C>(*node), 0);
+                moved.insert(*node);
+            }
+        }
+    }
+
+    /// Writes the row of each session that the batch changed.
     fn write(&self, overlay: &mut Overlay<'_>, moved: &BTreeSet<u64>) {
         for node in moved {
             let session = self.0.get(node).expect("an advanced session is in the map");
-            let value = codec::encode_record(SESSION_VERSION, session);
-            overlay.put(Table::State, key(*node), value);
+            overlay.put(Table::State, key(*node), session.encode());
         }
     }
 }
 
-/// Returns a part's commands, or none if any is invalid. Skips decoding if all of them are `repeated`.
-fn due_commands<'a, C: BorrowDecode<'a, ()>>(part: &PartRef<'a>, repeated: usize) -> Vec<C> {
-    let due = repeated < part.slots();
-    let commands = if due { part.commands() } else { None };
-    commands.unwrap_or_default()
+fn restore<C: SessionCommand>((command, stored): (&C, StoredResult)) -> Response {
+    command
+        .restore_response(stored)
+        .unwrap_or(Response::Repeated)
+}
+
+fn row_keys<C: SessionCommand>(node: u64) -> RowKeys {
+    let tag = C::RESULTS_TAG;
+    RowKeys { tag, node }
 }
 
 fn key(node: u64) -> Vec<u8> {
@@ -228,6 +309,14 @@ mod tests {
     use crate::testing::Rows;
     use crate::{SessionId, encode_part};
 
+    impl SessionCommand for u64 {
+        const RESULTS_TAG: u8 = 0x70;
+
+        fn restore_response(&self, _: StoredResult) -> Option<Response> {
+            None
+        }
+    }
+
     /// A machine whose commands are numbers and whose outcome repeats them.
     fn apply_batch(
         sessions: &mut Sessions,
@@ -239,8 +328,8 @@ mod tests {
         let below = rows.clone();
         let mut overlay = Overlay::new(&below);
         let applied = sessions
-            .apply_batch(&mut overlay, &batch, |_, _, head: &u64| {
-                Ok(expect::head_mismatch(*head))
+            .apply_batch(&mut overlay, &batch, 0, |_, _, head: &u64| {
+                Ok((expect::head_mismatch(*head), None))
             })
             .unwrap();
         rows.apply(overlay.into_writes());
@@ -386,13 +475,7 @@ mod tests {
     fn the_last_numbers_that_there_are() {
         let (mut sessions, mut rows) = (Sessions::default(), Rows::default());
         let last = u64::MAX - 1;
-        let row = codec::encode_record(
-            SESSION_VERSION,
-            &Session {
-                sequence: u128::MAX,
-                last,
-            },
-        );
+        let row = codec::encode_record(SESSION_VERSION, &(u128::MAX, last));
         rows.state.insert(key(u64::MAX), row);
         sessions.0 = Sessions::load(&rows).unwrap().0;
         let again = [part(u64::MAX, u128::MAX, last..=last)];
@@ -405,13 +488,15 @@ mod tests {
     #[test]
     fn damaged_rows_are_errors() {
         let of =
-            |sequence, last| codec::encode_record(SESSION_VERSION, &Session { sequence, last });
+            |sequence: u128, last: u64| codec::encode_record(SESSION_VERSION, &(sequence, last));
         for (key, value) in [
             (vec![SESSION_TAG, 1], of(1, 1)),
             (key(1), vec![]),
             (key(1), vec![1, 1, 1]),
             (key(1), vec![2, 1]),
             (key(1), vec![2, 1, 1, 1]),
+            (key(1), vec![3, 1, 1]),
+            (key(1), [&[3, 1, 1, 0, 9][..], &[1; 9 * 3]].concat()),
             (key(1), of(0, 1)),
             (key(1), of(1, 0)),
             (key(1), of(1, u64::MAX)),
@@ -432,10 +517,9 @@ mod tests {
         }
 
         #[test]
-        fn rows_round_trip(sequence: u128, last: u64) {
-            let session = Session { sequence, last };
-            let row = codec::encode_record(SESSION_VERSION, &session);
-            prop_assert_eq!(codec::decode_record::<Session>(SESSION_VERSION, &row), Ok(session));
+        fn rows_round_trip(sequence in 1..=u128::MAX, last in 1..u64::MAX) {
+            let session = Session { sequence, last, results: Results::default() };
+            prop_assert_eq!(Session::decode(&session.encode()), Some(session));
         }
 
         /// Whatever order the parts of several sessions of several nodes come in,

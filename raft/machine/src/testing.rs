@@ -237,7 +237,20 @@ pub fn encode_part<C: bincode::Encode>(
     first: u64,
     commands: &[C],
 ) -> Result<Bytes, BatchError> {
-    let mut part = PartBuilder::new(session, first);
+    encode_part_keeping(session, first, 0, commands)
+}
+
+/// Like [`encode_part`], for a part that asks the group to store results.
+///
+/// # Errors
+/// As for [`encode_part`].
+pub fn encode_part_keeping<C: bincode::Encode>(
+    session: SessionId,
+    first: u64,
+    kept_parts: u8,
+    commands: &[C],
+) -> Result<Bytes, BatchError> {
+    let mut part = PartBuilder::new(session, first).keeping(kept_parts);
     for command in commands {
         part.push(&EncodedCommand::new(command))?;
     }

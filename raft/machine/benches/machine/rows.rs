@@ -5,8 +5,8 @@ use std::ops::Bound;
 
 use accord_machine::channel::{Command, Post};
 use accord_machine::{
-    Applied, BatchBuilder, EncodedCommand, Kind, Machine, Overlay, PartBuilder, Row, SessionId,
-    View, ViewError,
+    Applied, BatchBuilder, EncodedCommand, KEPT_PARTS_MAX, Kind, Machine, Overlay, PartBuilder,
+    Row, SessionId, View, ViewError,
 };
 use accord_types::{Order, Table, Write};
 use bytes::Bytes;
@@ -105,7 +105,7 @@ impl Channel {
             node: 1,
             sequence: 1,
         };
-        let mut part = PartBuilder::new(session, self.posted + 1);
+        let mut part = PartBuilder::new(session, self.posted + 1).keeping(KEPT_PARTS_MAX);
         for command in commands {
             part.push(&EncodedCommand::new(command))
                 .expect("it is within bounds");

@@ -470,7 +470,7 @@ fn encode_blanked(batch: &Batch<'_>, is_needed: &[bool]) -> Option<Bytes> {
     let mut is_needed = is_needed.iter();
     for part in batch.parts() {
         let header = part.header()?;
-        let mut builder = PartBuilder::new(header.session, header.first);
+        let mut builder = PartBuilder::new(header.session, header.first).keeping(header.kept_parts);
         for mut command in part.commands::<Command<'_>>()? {
             if !*is_needed.next()? {
                 command.clear_text();

@@ -26,6 +26,7 @@
 //! | State | `15` root seq u64 BE, seq u64 BE | a reply whose root is trimmed, see `threads.rs` |
 //! | State | `16` seq u64 BE, root seq u64 BE | the same reply, in the order of trimming |
 //! | State | `17` | exists after a checked trim: the timestamp of the last trimmed message |
+//! | State | `18` node u64 BE, number u8 | the results of a part, see `session/results.rs` |
 //! | State | `19` | the number of the last copied ban change |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
@@ -62,6 +63,7 @@ const APPENDS_TAG: u8 = 0x14;
 pub(super) const ORPHAN_TAG: u8 = 0x15;
 pub(super) const ORPHAN_EXPIRY_TAG: u8 = 0x16;
 const CHECKED_TRIM_TAG: u8 = 0x17;
+pub(super) const PART_RESULTS_TAG: u8 = 0x18;
 const COPIED_BANS_TAG: u8 = 0x19;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
@@ -82,7 +84,13 @@ pub(super) type KeyHash = [u8; 16];
 pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
     matches!(
         key.first(),
-        Some(&(0..=SESSION_TAG | EXPIRY_TAG | CHANGE_KEY_EXPIRY_TAG | RESULT_EXPIRY_TAG))
+        Some(
+            &(0..=SESSION_TAG
+                | EXPIRY_TAG
+                | CHANGE_KEY_EXPIRY_TAG
+                | RESULT_EXPIRY_TAG
+                | PART_RESULTS_TAG)
+        )
     )
 }
 

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use accord_types::{Order, Table};
 
-use super::ops::BAN_VERSION;
+use super::ops::{BAN_VERSION, Command};
 use super::{head, keys};
 use crate::{MachineError, Overlay, View, session};
 
@@ -33,5 +33,5 @@ pub fn adapt_restored(rows: &mut Overlay<'_>, banned: &[String]) -> Result<(), M
         head.bans = banned.len() as u64;
         rows.put(Table::State, keys::head(), head.encode());
     }
-    session::delete_all(rows)
+    session::delete_all::<Command<'_>>(rows)
 }

@@ -43,6 +43,7 @@
 //! | `34` user | profile |
 //! | `35` | the number of departures |
 //! | `36` slot u64 BE | a departure: its number, user and channel |
+//! | `37` node u64 BE, number u8 | the results of a part, see `session/results.rs` |
 //! | `38` | the number of the last change to a channel ban |
 //! | `39` group u64 BE | the ban changes that the channel may lack |
 //!
@@ -94,6 +95,7 @@ const HAS_PRIVATE_TAG: u8 = 0x33;
 const PROFILE_TAG: u8 = 0x34;
 const DEPARTURE_COUNT_TAG: u8 = 0x35;
 const DEPARTURE_TAG: u8 = 0x36;
+pub(super) const PART_RESULTS_TAG: u8 = 0x37;
 const BAN_REVISION_TAG: u8 = 0x38;
 const BAN_COPIES_TAG: u8 = 0x39;
 

@@ -86,6 +86,8 @@ pub const STATE_LEVEL: u32 = 9;
 pub const DEPARTURES_LEVEL: u32 = 10;
 /// The feature level that introduced checked appends, edits and trims, previews of retention, and [`ForgetNames`].
 pub const CHECKED_LEVEL: u32 = 11;
+/// The feature level from which sessions store results.
+pub const RESULTS_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 
@@ -244,11 +246,12 @@ impl DirectoryMachine {
         };
         let head = &mut self.head;
         head.clock_ms = head.clock_ms.max(batch.timestamp_ms());
-        let applied =
-            self.sessions
-                .apply_batch(overlay, &batch, |rows, _, command: &Command<'_>| {
-                    command.apply(&mut State { rows, head })
-                })?;
+        let applied = self.sessions.apply_batch(
+            overlay,
+            &batch,
+            head.clock_ms,
+            |rows, _, command: &Command<'_>| command.apply(&mut State { rows, head }),
+        )?;
         put(overlay, keys::head(), HEAD_VERSION, head);
         Ok(applied)
     }

@@ -6,8 +6,8 @@ use accord_types::Table;
 
 use super::keys::ChannelKey;
 use super::{
-    Avoided, Backups, CHANNEL_VERSION, Channel, HEAD_VERSION, Head, NODE_VERSION, Node, NodeRow,
-    POINTER_VERSION, get, keys, next_group, node_rows, placement, put,
+    Avoided, Backups, CHANNEL_VERSION, Channel, Command, HEAD_VERSION, Head, NODE_VERSION, Node,
+    NodeRow, POINTER_VERSION, get, keys, next_group, node_rows, placement, put,
 };
 use crate::{MachineError, Overlay, session};
 
@@ -104,6 +104,6 @@ impl Relocation {
             ..Backups::default()
         };
         paused.store(rows);
-        session::delete_all(rows)
+        session::delete_all::<Command<'_>>(rows)
     }
 }

@@ -31,6 +31,10 @@ impl Operation for CreateServer<'_> {
 }
 
 impl DirectoryOp for CreateServer<'_> {
+    fn names<'o>(&self, server: &'o mut Server) -> Option<(&'o mut String, &str)> {
+        Some((&mut server.name, self.name))
+    }
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.name.len() <= NAME_BYTES_MAX)
     }
@@ -87,6 +91,10 @@ impl Operation for CreateChannel<'_> {
 }
 
 impl DirectoryOp for CreateChannel<'_> {
+    fn names<'o>(&self, channel: &'o mut Channel) -> Option<(&'o mut String, &str)> {
+        Some((&mut channel.name, self.name))
+    }
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.name.len() <= NAME_BYTES_MAX)
     }
@@ -104,6 +112,10 @@ impl Operation for CreateChannelAvoiding<'_> {
 }
 
 impl DirectoryOp for CreateChannelAvoiding<'_> {
+    fn names<'o>(&self, channel: &'o mut Channel) -> Option<(&'o mut String, &str)> {
+        self.channel.names(channel)
+    }
+
     fn is_within_limits(&self, rows: &dyn View) -> Result<bool, MachineError> {
         self.channel.is_within_limits(rows)
     }

@@ -37,6 +37,10 @@ impl Operation for CreateWithMembers<'_> {
 }
 
 impl DirectoryOp for CreateWithMembers<'_> {
+    fn names<'o>(&self, channel: &'o mut Channel) -> Option<(&'o mut String, &str)> {
+        self.channel.names(channel)
+    }
+
     fn is_within_limits(&self, rows: &dyn View) -> Result<bool, MachineError> {
         let mut names = self.members.iter().map(|(user, _)| user);
         Ok(self.channel.is_within_limits(rows)?

@@ -24,9 +24,12 @@ pub use profile::*;
 pub use rule::*;
 pub use update::*;
 
-use super::Head;
+use super::{Head, keys};
 use crate::operation::commands;
-use crate::{ApplyResult, MachineError, Operation, Overlay, Response, View};
+use crate::session::{Executed, SessionCommand, StoredResult};
+use crate::{
+    ApplyResult, EncodedResult, MachineError, OpResult, Operation, Overlay, Response, View,
+};
 
 commands! {
     /// A command in the directory's log. The position of a variant is its encoding, so add new ones at the
@@ -70,6 +73,12 @@ pub trait DirectoryOp: Operation {
     /// # Errors
     /// If this replica cannot read its rows.
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self>;
+
+    /// Returns the name in an output, and the name that the operation asked for. Sessions store results without
+    /// names, which erasure must remove. An operation whose output holds a name must implement this.
+    fn names<'o>(&self, _output: &'o mut Self::Output) -> Option<(&'o mut String, &str)> {
+        None
+    }
 }
 
 /// The state of the directory while an operation runs.
@@ -85,17 +94,53 @@ impl Command<'_> {
         dispatch!(self, operation => operation.frees_space())
     }
 
-    pub(super) fn apply(&self, state: &mut State<'_, '_>) -> Result<Response, MachineError> {
+    pub(super) fn apply(&self, state: &mut State<'_, '_>) -> Result<Executed, MachineError> {
         dispatch!(self, operation => respond(operation, state))
+    }
+}
+
+impl SessionCommand for Command<'_> {
+    const RESULTS_TAG: u8 = keys::PART_RESULTS_TAG;
+
+    fn restore_response(&self, stored: StoredResult) -> Option<Response> {
+        match stored {
+            StoredResult::Whole(response) => Some(response),
+            StoredResult::Unnamed(Response::Applied(result)) => {
+                dispatch!(self, operation => with_name(operation, &result))
+            }
+            StoredResult::Unnamed(_) | StoredResult::Posted { .. } => None,
+        }
     }
 }
 
 fn respond<O: DirectoryOp>(
     operation: &O,
     state: &mut State<'_, '_>,
-) -> Result<Response, MachineError> {
-    match operation.is_within_limits(state.rows)? {
-        true => Ok(Response::of::<O>(&operation.apply(state)?)),
-        false => Ok(Response::Malformed),
+) -> Result<Executed, MachineError> {
+    if !operation.is_within_limits(state.rows)? {
+        return Ok((Response::Malformed, None));
     }
+    let result = operation.apply(state)?;
+    let response = Response::of::<O>(&result);
+    Ok((response, without_name(operation, result)))
+}
+
+/// Returns the stored form of a result that holds a name.
+fn without_name<O: DirectoryOp>(operation: &O, result: OpResult<O>) -> Option<StoredResult> {
+    let mut output = result.ok()?;
+    let (name, requested) = operation.names(&mut output)?;
+    let is_requested = std::mem::take(name) == requested;
+    let response = Response::of::<O>(&Ok(output));
+    Some(match is_requested {
+        true => StoredResult::Unnamed(response),
+        // The creation has reused an idempotency key. Its proposer only needs to see that the name differs.
+        false => StoredResult::Whole(response),
+    })
+}
+
+fn with_name<O: DirectoryOp>(operation: &O, unnamed: &EncodedResult) -> Option<Response> {
+    let mut output = unnamed.decode::<O>().ok()?.ok()?;
+    let (name, requested) = operation.names(&mut output)?;
+    requested.clone_into(name);
+    Some(Response::of::<O>(&Ok(output)))
 }
