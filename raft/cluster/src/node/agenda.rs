@@ -36,7 +36,7 @@ use uuid::Uuid;
 
 use super::Node;
 use super::POLL_INTERVAL;
-use super::pending;
+use super::post;
 use crate::api::AttemptResult;
 use crate::api::Channel;
 use crate::api::Consistency;
@@ -363,9 +363,9 @@ impl Node {
         needs_grant: bool,
     ) -> Result<ScheduledReceipt, ExecuteError<ScheduleRejection>> {
         let schedule = Schedule {
-            post: pending::post(&draft),
+            post: post::post(&draft),
             due_ms: deliver_at_ms,
-            call: draft.call.as_ref().map(pending::call),
+            call: draft.call.as_ref().map(post::call),
         };
         let (command, level) = match draft.extras.as_ref().map(|extras| extras.borrowed()) {
             extras if needs_grant && self.feature_level() >= GrantedSchedule::LEVEL => (

@@ -7,14 +7,13 @@ mod cluster;
 mod controllers;
 mod create;
 mod ephemeral;
-mod execute;
 mod health;
 mod links;
 mod members;
 mod metrics;
 mod objects;
 pub(crate) mod peers;
-pub(crate) mod pending;
+pub(crate) mod post;
 mod reads;
 mod ready;
 mod repair;
@@ -25,6 +24,7 @@ mod start;
 pub(crate) mod state;
 mod state_hash;
 mod status;
+mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ use crate::groups::group::outbox::CommandOutcome;
 use crate::node::services::Services;
 use crate::witness;
 use crate::witness::ChannelEra;
-use pending::Pending;
+use post::Pending;
 use reads::HeadsSeen;
 use state_hash::StateHashes;
 
@@ -153,7 +153,7 @@ impl Node {
         let head = group.open_replica().map_or(0, |replica| replica.tap.head());
         match self
             .check_level(level)
-            .and_then(|()| self.enqueue(&group, pending::encode(&draft)))
+            .and_then(|()| self.enqueue(&group, post::encode(&draft)))
         {
             Ok(answer) => Pending::new(self.clone(), Arc::clone(channel), &draft, head, answer),
             Err(error) => Pending::refused(error),

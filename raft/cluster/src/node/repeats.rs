@@ -15,8 +15,8 @@ use accord_machine::channel::Schedule;
 use uuid::Uuid;
 
 use super::Node;
-use super::pending;
-use super::pending::PostResult;
+use super::post;
+use super::post::PostResult;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::Draft;
@@ -61,12 +61,7 @@ impl Node {
         let stored = match read(Consistency::Linearizable).await?.messages.pop() {
             Some(message) if is_replaced(&message) => Some(Box::new(message)),
             Some(message) if has_content(&message, draft) => None,
-            None if self
-                .has_text_hash(channel, &pending::command(draft))
-                .await? =>
-            {
-                None
-            }
+            None if self.has_text_hash(channel, &post::command(draft)).await? => None,
             _ => return Err(ExecuteError::Rejected(PostRejection::KeyReused)),
         };
         Ok(Position { stored, ..position })

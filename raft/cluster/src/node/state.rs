@@ -12,7 +12,7 @@ use accord_machine::{Channel, EncodedCommand, Pos, ToCommand};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
-use super::{Node, pending};
+use super::{Node, post};
 use crate::api::{Consistency, Draft, ExecuteError, Messages, Query, ReadError, WriteError};
 use crate::groups::group::outbox::CommandOutcome;
 
@@ -39,14 +39,14 @@ impl TransactionDraft {
         };
         let message = self.message.as_ref().map(|draft| TransactionMessage {
             post: Extended {
-                base: pending::post(draft),
+                base: post::post(draft),
                 extras: draft
                     .extras
                     .as_ref()
                     .map(|it| it.borrowed())
                     .unwrap_or_default(),
             },
-            call: draft.call.as_ref().map(pending::call),
+            call: draft.call.as_ref().map(post::call),
         });
         let operation = Transact {
             transaction: self.transaction.clone(),
