@@ -140,12 +140,12 @@ pub fn submit(
                 key,
                 bytes_max: bytes_max as u64,
             };
-            node.submit_checked(channel, edit, key.is_some())
+            node.change_checked(channel, edit)
         }
         Action::Delete => {
             actor.caller.require_identified(&app.access)?;
             let author = actor.required_author(app)?;
-            node.submit_change(channel, &channel::Delete { seq, author }, true)
+            node.change(channel, &channel::Delete { seq, author })
         }
         Action::React {
             key: reaction,
@@ -159,7 +159,7 @@ pub fn submit(
                 is_on: *is_on,
                 key,
             };
-            node.submit_change(channel, &react, key.is_some())
+            node.change(channel, &react)
         }
         Action::Append {
             index,
@@ -181,9 +181,9 @@ pub fn submit(
                         socket: id,
                         is_pipelined,
                     };
-                    node.submit_change(channel, &append, true)
+                    node.change(channel, &append)
                 }
-                None => node.submit_checked(channel, append, true),
+                None => node.change_checked(channel, append),
             }
         }
     })
@@ -201,10 +201,7 @@ pub async fn stop(
     actor: Actor<'_>,
     seq: u64,
 ) -> Result<ChangeReceipt, Problem> {
-    let stop = |author| {
-        app.node
-            .submit_change(channel, &channel::Stop { seq, author }, true)
-    };
+    let stop = |author| app.node.change(channel, &channel::Stop { seq, author });
     let author = actor.required_author(app)?;
     let result = match (stop(author).await, author) {
         (Err(ExecuteError::Rejected(ChangeRejection::NotAuthor)), Some(user))

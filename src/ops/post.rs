@@ -237,11 +237,11 @@ pub async fn commit(
 ) -> Result<Position, Problem> {
     let repeat = RetryAdvice::of_key(draft.key.as_ref());
     if draft.expected_head.is_none() {
-        let result = app.node.submit(channel, draft).await;
+        let result = app.node.post(channel, draft).await;
         return result.map_err(|error| Problem::of_execute(error, repeat));
     }
     loop {
-        match app.node.submit(channel, draft.clone()).await {
+        match app.node.post(channel, draft.clone()).await {
             Err(ExecuteError::Rejected(PostRejection::HeadMismatch { head }))
                 if accepts_head(head) =>
             {

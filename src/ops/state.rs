@@ -87,7 +87,7 @@ pub fn submit(
         message: message.transpose()?,
     });
     app.counters.transactions.one();
-    let pending = app.node.submit_transaction(channel, &draft);
+    let pending = app.node.transact(channel, &draft);
     let repeatable = draft
         .message
         .as_ref()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use accord_raft::Channel;
-use accord_raft::Pending;
+use accord_raft::PendingPost;
 use accord_raft::WriteError;
 use accord_raft::machine::directory::STATE_LEVEL;
 use accord_raft::names::Username;
@@ -156,7 +156,7 @@ impl Sender {
         target: Target<'_>,
         nonce: &mut Option<String>,
         (text, reply_to, extras): (&str, Option<Uuid>, Option<Box<PostExtras>>),
-        unacked: &mut Unacked<Pending>,
+        unacked: &mut Unacked<PendingPost>,
     ) -> Result<(), Problem> {
         self.app.counters.messages_in.one();
         self.admit(target, "send", LimitedAction::Message)?;
@@ -174,7 +174,7 @@ impl Sender {
         unacked.waiting(
             nonce.take(),
             sent,
-            self.app.node.submit(target.channel, draft),
+            self.app.node.post(target.channel, draft),
         );
         Ok(())
     }
@@ -185,7 +185,7 @@ impl Sender {
         target: Target<'_>,
         nonce: &mut Option<String>,
         request: &ChangeRequest,
-        unacked: &mut Unacked<Pending>,
+        unacked: &mut Unacked<PendingPost>,
     ) -> Result<(), Problem> {
         let (what, act, index) = match request.action {
             Action::Edit { .. } => ("edit", LimitedAction::Message, None),
@@ -224,7 +224,7 @@ impl Sender {
         target: Target<'_>,
         nonce: &mut Option<String>,
         request: TransactionRequest,
-        unacked: &mut Unacked<Pending>,
+        unacked: &mut Unacked<PendingPost>,
     ) -> Result<(), Problem> {
         self.admit(target, "transact", LimitedAction::Message)?;
         let (actor, bytes) = (self.actor(target), request.text_bytes());

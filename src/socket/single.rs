@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use accord_raft::Channel;
 use accord_raft::ChannelEra;
-use accord_raft::Pending;
+use accord_raft::PendingPost;
 use uuid::Uuid;
 
 use super::channels::Channels;
@@ -50,7 +50,7 @@ pub struct Single {
     /// Whether a write has found the channel deleted.
     is_deleted: bool,
     catch_up: CatchUp,
-    unacked: Unacked<Pending>,
+    unacked: Unacked<PendingPost>,
 }
 
 pub enum Change {

@@ -33,6 +33,7 @@ mod disk;
 mod eras;
 mod erasure;
 mod events;
+mod failover_results;
 mod fast_path;
 mod formats;
 mod full_disk;

@@ -31,12 +31,6 @@ pub trait Operation: ToCommand {
     fn frees_space(&self) -> bool {
         false
     }
-
-    /// Returns the output to report if the operation was applied but its result was lost in a failover.
-    /// With `None`, the caller learns that the outcome is unknown.
-    fn output_if_lost(&self) -> Option<Self::Output> {
-        None
-    }
 }
 
 /// Encodes an operation as a command of its group. Listing the operation in the group's `Command` enum

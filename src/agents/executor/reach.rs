@@ -118,7 +118,7 @@ impl Shared {
             call: None,
             extras: None,
         };
-        if let Err(error) = node.submit(channel, draft).await {
+        if let Err(error) = node.post(channel, draft).await {
             tracing::debug!(%job, agent, %error, "the channel was not notified that an agent is unreachable");
         }
     }

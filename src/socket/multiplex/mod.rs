@@ -15,7 +15,7 @@ use std::task::Context;
 use std::task::Poll;
 use std::task::Waker;
 
-use accord_raft::Pending;
+use accord_raft::PendingPost;
 use accord_raft::Reservation;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -62,7 +62,7 @@ pub struct Multiplex {
     joining: Joining,
     joined: Joined,
     /// One queue for each channel with unacknowledged sends, even if the socket has since left that channel.
-    unacked: Vec<(Uuid, Unacked<Pending>)>,
+    unacked: Vec<(Uuid, Unacked<PendingPost>)>,
     /// The changes to the user's memberships, on a socket with `me=true`.
     me: Option<Box<me::Subscription>>,
 }
@@ -284,7 +284,7 @@ impl Channels for Multiplex {
     }
 
     fn can_read_frame(&self, app: &App) -> bool {
-        let sum = |of: fn(&Unacked<Pending>) -> usize| {
+        let sum = |of: fn(&Unacked<PendingPost>) -> usize| {
             self.unacked.iter().map(|(_, it)| of(it)).sum::<usize>()
         };
         let fits = sum(Unacked::len) < UNACKED_MAX && sum(Unacked::bytes) < UNACKED_BYTES_MAX;
@@ -360,10 +360,10 @@ impl Channels for Multiplex {
 
 /// Returns a channel's queue of unacknowledged sends, unless it is full.
 fn queue_of<'a>(
-    queues: &'a mut Vec<(Uuid, Unacked<Pending>)>,
+    queues: &'a mut Vec<(Uuid, Unacked<PendingPost>)>,
     app: &App,
     channel: Uuid,
-) -> Result<&'a mut Unacked<Pending>, Problem> {
+) -> Result<&'a mut Unacked<PendingPost>, Problem> {
     let index = queues
         .iter()
         .position(|(id, _)| *id == channel)

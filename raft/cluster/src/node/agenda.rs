@@ -3,15 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::EncodedCommand;
 use accord_machine::Message;
 use accord_machine::OpResult;
 use accord_machine::Operation;
 use accord_machine::Response;
-use accord_machine::ToCommand;
 use accord_machine::channel;
 use accord_machine::channel::Cancel;
-use accord_machine::channel::CancelRejection;
 use accord_machine::channel::Claim;
 use accord_machine::channel::ClaimWithInput;
 use accord_machine::channel::Command;
@@ -27,7 +24,7 @@ use accord_machine::channel::Reply;
 use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
 use accord_machine::channel::ScheduleRejection;
-use accord_machine::directory::CHANGES_LEVEL;
+use accord_machine::channel::{ReplyWithState, StateRejection, Transaction};
 use accord_machine::names::AgentName;
 use accord_runtime::pause;
 use accord_storage::GroupId;
@@ -68,9 +65,6 @@ use crate::rpc::agenda::AgendaRequest;
 use crate::rpc::agenda::QueryResult;
 use crate::rpc::agenda::ReadAgenda;
 
-use accord_machine::channel::{ReplyWithState, StateRejection, Transaction};
-
-/// A claim or settlement treats a lost result like this rejection: in both cases the job's state decides.
 const SUPERSEDED: JobError = ExecuteError::Rejected(JobRejection::Superseded);
 const NOT_FOUND: JobError = ExecuteError::Rejected(JobRejection::NotFound);
 
@@ -115,17 +109,16 @@ impl Node {
             term,
             node,
         };
-        let lost = || async { Err(SUPERSEDED) };
         let with_input = match input {
             Some(input) => {
                 let operation = ClaimWithInput { claim, input };
-                Some(self.execute_or_recover(&group, &operation, lost()).await)
+                Some(self.execute_in(&group, &operation).await)
             }
             None => None,
         };
         let claimed = match with_input {
             None | Some(Err(ExecuteError::Write(WriteError::LevelTooLow { .. }))) => {
-                self.execute_or_recover(&group, &claim, lost()).await
+                self.execute_in(&group, &claim).await
             }
             Some(claimed) => claimed,
         };
@@ -202,10 +195,7 @@ impl Node {
                     until_ms,
                     reason,
                 };
-                let lost = async { Err(SUPERSEDED) };
-                self.execute_or_recover(&group, &operation, lost)
-                    .await
-                    .map(|()| None)
+                self.execute_in(&group, &operation).await.map(|()| None)
             }
         };
         if result != Err(SUPERSEDED) {
@@ -333,21 +323,10 @@ impl Node {
     /// Ends a job without a reply and notifies its executor. Cancelling it again succeeds.
     ///
     /// # Errors
-    /// A [`CancelRejection`] or a [`WriteError`].
+    /// A [`CancelRejection`](channel::CancelRejection) or a [`WriteError`].
     pub async fn cancel_job(&self, channel: &Arc<Channel>, id: Uuid) -> ExecuteResult<Cancel> {
-        let recover = async {
-            match self.job(channel, id, Consistency::Linearizable).await {
-                Ok(Some(job)) if job.state == JobState::Cancelled => Ok(()),
-                Ok(Some(_)) => Err(ExecuteError::Rejected(CancelRejection::Ended)),
-                Ok(None) => Err(ExecuteError::Rejected(CancelRejection::NotFound)),
-                Err(_) => Err(WriteError::OutcomeUnknown.into()),
-            }
-        };
-        let cancel = Cancel {
-            job: id.into_bytes(),
-        };
-        self.execute_or_recover(&self.group(channel), &cancel, recover)
-            .await
+        let job = id.into_bytes();
+        self.execute(channel, &Cancel { job }).await
     }
 
     /// Schedules a message. `draft.expected_head` is ignored. The job of an agent command is created on
@@ -362,33 +341,22 @@ impl Node {
         deliver_at_ms: u64,
         needs_grant: bool,
     ) -> Result<ScheduledReceipt, ExecuteError<ScheduleRejection>> {
-        let schedule = Schedule {
-            post: post::post(&draft),
+        let Extended { base: post, extras } = post::extended(&draft);
+        let base = Schedule {
+            post,
             due_ms: deliver_at_ms,
             call: draft.call.as_ref().map(post::call),
         };
-        let (command, level) = match draft.extras.as_ref().map(|extras| extras.borrowed()) {
-            extras if needs_grant && self.feature_level() >= GrantedSchedule::LEVEL => (
-                Command::GrantedSchedule(GrantedSchedule(Extended {
-                    base: schedule,
-                    extras: extras.unwrap_or_default(),
-                })),
-                GrantedSchedule::LEVEL,
-            ),
-            None => (Command::Schedule(schedule), Schedule::LEVEL),
-            Some(extras) => (
-                Command::ExtendedSchedule(Extended {
-                    base: schedule,
-                    extras,
-                }),
-                CHANGES_LEVEL,
-            ),
+        let extended = Extended { base, extras };
+        let scheduled = if needs_grant && self.feature_level() >= GrantedSchedule::LEVEL {
+            let granted = GrantedSchedule(extended.clone());
+            self.execute(channel, &granted).await?
+        } else if draft.extras.is_some() {
+            self.execute(channel, &extended).await?
+        } else {
+            self.execute(channel, &extended.base).await?
         };
-        let encoded = EncodedCommand::new(&command);
-        let recover = self.recover_schedule(channel, command.clone(), draft.id);
-        let scheduled = self
-            .execute_command::<Schedule<'_>>(&self.group(channel), encoded, level, recover)
-            .await?;
+        let command = Command::ExtendedSchedule(extended);
         let id = Uuid::from_bytes(scheduled.id);
         if id != draft.id && !self.has_text_hash(channel, &command).await? {
             return Err(ExecuteError::Rejected(ScheduleRejection::KeyReused));
@@ -457,15 +425,13 @@ impl Node {
         extras: Extras<'a>,
     ) -> Result<Posted, JobError>
     where
-        O: Operation<Output = Posted, Rejection = JobRejection>,
-        Extended<'a, O>: ToCommand,
+        O: Operation<Output = Posted, Rejection = JobRejection> + Sync,
+        Extended<'a, O>: Operation<Output = Posted, Rejection = JobRejection>,
     {
-        let (command, level) = match extras.thread {
-            None => (base.to_command(), O::LEVEL),
-            Some(_) => (Extended { base, extras }.to_command(), CHANGES_LEVEL),
-        };
-        let lost = async { Err(SUPERSEDED) };
-        self.execute_command::<O>(group, command, level, lost).await
+        match extras.thread {
+            None => self.execute_in(group, &base).await,
+            Some(_) => self.execute_in(group, &Extended { base, extras }).await,
+        }
     }
 
     /// Reads a message that this node has applied. Returns `None` if it was trimmed.
@@ -500,19 +466,7 @@ impl Node {
         })
     }
 
-    /// Returns the stored result for a command's idempotency key, if there is one. Proposing the command again
-    /// would be wrong, because it would run a second time if the key has expired.
-    pub(super) async fn find_stored_response<O: Operation>(
-        &self,
-        channel: &Arc<Channel>,
-        command: &Command<'_>,
-    ) -> Result<Option<OpResult<O>>, ReadError> {
-        let Some(keyed) = KeyedRequest::of(command) else {
-            return Ok(None);
-        };
-        self.recall_key::<O>(channel, keyed).await
-    }
-
+    /// Returns the result that is stored for an idempotency key, if there is one.
     pub(super) async fn recall_key<O: Operation>(
         &self,
         channel: &Arc<Channel>,
@@ -532,33 +486,6 @@ impl Node {
                 .map(Some)
                 .map_err(|_| ReadError::NoLeader),
             _ => Err(ReadError::NoLeader),
-        }
-    }
-
-    /// Finds the lost result of a `Schedule`: by its idempotency key, or else among the scheduled messages. The
-    /// outcome stays unknown if the message was rejected or is already delivered.
-    async fn recover_schedule<'a>(
-        &self,
-        channel: &Arc<Channel>,
-        command: Command<'a>,
-        id: Uuid,
-    ) -> ExecuteResult<Schedule<'a>> {
-        if let Ok(Some(result)) = self
-            .find_stored_response::<Schedule<'_>>(channel, &command)
-            .await
-        {
-            return result.map_err(ExecuteError::Rejected);
-        }
-        match self
-            .scheduled_message(channel, id, Consistency::Linearizable)
-            .await
-        {
-            Ok(Some(message)) => Ok(channel::Scheduled {
-                id: id.into_bytes(),
-                due_ms: message.deliver_at_ms,
-                repeated: false,
-            }),
-            Ok(None) | Err(_) => Err(WriteError::OutcomeUnknown.into()),
         }
     }
 

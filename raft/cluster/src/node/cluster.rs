@@ -81,13 +81,7 @@ impl Node {
         let minted = accord_runtime::fresh_id().to_string();
         let key = key.map_or(minted.as_str(), IdempotencyKey::as_str);
         let (group, operation) = (self.groups().directory(), Cluster { key, change });
-        // The repeat changes nothing, and has the result of the original.
-        let recover = async {
-            self.execute_in(&group, &operation)
-                .await
-                .map_err(super::objects::unknown)
-        };
-        let node = match self.execute_or_recover(&group, &operation, recover).await {
+        let node = match self.execute_in(&group, &operation).await {
             Ok(node) => node,
             Err(ExecuteError::Rejected(rejection)) => return Err(rejection.into()),
             Err(ExecuteError::Write(error)) => return Err(error.into()),

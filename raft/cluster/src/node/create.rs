@@ -1,10 +1,7 @@
 //! Creates servers and channels.
 
-use accord_machine::MachineError;
 use accord_machine::NoRejection;
 use accord_machine::Operation;
-use accord_machine::View;
-use accord_machine::directory;
 use accord_machine::directory::Avoided;
 use accord_machine::directory::CreateChannel;
 use accord_machine::directory::CreateChannelAvoiding;
@@ -12,7 +9,6 @@ use accord_machine::directory::CreateChannelRejection;
 use accord_machine::directory::CreateServer;
 use accord_machine::directory::CreateWithMembers;
 use accord_machine::directory::CreateWithMembersRejection;
-use accord_machine::directory::Object;
 use accord_machine::keyed_id;
 use accord_machine::names::ChannelName;
 use accord_machine::names::IdempotencyKey;
@@ -47,13 +43,8 @@ impl Node {
             id: id.into_bytes(),
             name: name.as_str(),
         };
-        let recover = async {
-            let found = self.find_created(Object::Server(operation.id), directory::server);
-            Ok(found.await?.ok_or(WriteError::OutcomeUnknown)?)
-        };
-        let directory = self.groups().directory();
         let created = self
-            .execute_or_recover(&directory, &operation, recover)
+            .execute_in(&self.groups().directory(), &operation)
             .await;
         let server = created.map_err(ExecuteError::<NoRejection>::into_write)?;
         match server.name == name.as_str() {
@@ -110,10 +101,7 @@ impl Node {
             members: new.members,
         };
         let directory = self.groups().directory();
-        let place = || {
-            let recover = self.recover_channel(&operation.channel, Rejection::Channel);
-            self.execute_or_recover(&directory, &operation, recover)
-        };
+        let place = || self.execute_in(&directory, &operation);
         let channel = self.once_nodes_are_known(place, |rejection| match rejection {
             Rejection::Channel(CreateChannelRejection::NoSuchServer) => {
                 Some(CreateRejection::NoSuchServer)
@@ -155,48 +143,12 @@ impl Node {
         &self,
         channel: CreateChannel<'a>,
     ) -> ExecuteResult<CreateChannel<'a>> {
-        let recover = self.recover_channel(&channel, std::convert::identity);
         let (directory, avoided) = (self.groups().directory(), standings::avoided(self.ctx()));
         if avoided == Avoided::default() || self.feature_level() < CreateChannelAvoiding::LEVEL {
-            return self.execute_or_recover(&directory, &channel, recover).await;
+            return self.execute_in(&directory, &channel).await;
         }
-        let operation = CreateChannelAvoiding {
-            channel: channel.clone(),
-            avoided,
-        };
-        self.execute_or_recover(&directory, &operation, recover)
-            .await
-    }
-
-    /// Derives the lost result of a channel's creation.
-    async fn recover_channel<R>(
-        &self,
-        channel: &CreateChannel<'_>,
-        wrap: fn(CreateChannelRejection) -> R,
-    ) -> Result<Channel, ExecuteError<R>> {
-        let first = Object::Channel(channel.server, channel.id);
-        let server = Uuid::from_bytes(channel.server);
-        match self.find_created(first, directory::channel).await? {
-            Some(channel) => Ok(channel),
-            None if self.groups().find_server(server).await == Ok(None) => Err(
-                ExecuteError::Rejected(wrap(CreateChannelRejection::NoSuchServer)),
-            ),
-            None => Err(WriteError::OutcomeUnknown.into()),
-        }
-    }
-
-    /// Finds the record of a creation whose result was lost. Returns `None` if the creation was rejected, or
-    /// its key has been released since.
-    async fn find_created<T>(
-        &self,
-        first: Object,
-        get: impl Fn(&dyn View, &[u8; 16]) -> Result<Option<T>, MachineError>,
-    ) -> Result<Option<T>, WriteError> {
-        let caught_up = self.groups().directory().is_caught_up().await;
-        caught_up.map_err(|_| WriteError::OutcomeUnknown)?;
-        let rows = self.ctx().directory_rows();
-        let found = directory::current(&rows, first).and_then(|object| get(&rows, &object.id()));
-        found.map_err(|_| WriteError::OutcomeUnknown)
+        let operation = CreateChannelAvoiding { channel, avoided };
+        self.execute_in(&directory, &operation).await
     }
 }
 

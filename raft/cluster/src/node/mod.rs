@@ -9,6 +9,7 @@ mod create;
 mod ephemeral;
 mod health;
 mod links;
+mod lost_results;
 mod members;
 mod metrics;
 mod objects;
@@ -24,38 +25,30 @@ mod start;
 pub(crate) mod state;
 mod state_hash;
 mod status;
-mod write;
+pub(crate) mod write;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::EncodedCommand;
-use accord_machine::directory::CHANGES_LEVEL;
-use accord_machine::directory::FIRST_LEVEL;
 use accord_machine::directory::RaiseLevel;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::api::Channel;
-use crate::api::Draft;
 use crate::api::ExecuteError;
 use crate::api::UpgradeError;
-use crate::api::WriteError;
 use crate::api::format;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::controllers::leadership::start_transfer;
 use crate::groups::Groups;
 use crate::groups::group::GroupHandle;
-use crate::groups::group::outbox::CommandOutcome;
 use crate::node::services::Services;
 use crate::witness;
 use crate::witness::ChannelEra;
-use post::Pending;
 use reads::HeadsSeen;
 use state_hash::StateHashes;
 
@@ -140,39 +133,6 @@ impl Node {
     /// answered, even if the budget is exhausted, so the task that reads from a client must check it first.
     pub fn commands(&self) -> &Arc<Budget> {
         self.groups().commands()
-    }
-
-    /// Submits a post without waiting for it. Posts from this node commit in the order of these calls.
-    pub fn submit(&self, channel: &Arc<Channel>, draft: Draft) -> Pending {
-        let group = self.group(channel);
-        let level = if draft.extras.is_some() {
-            CHANGES_LEVEL
-        } else {
-            FIRST_LEVEL
-        };
-        let head = group.open_replica().map_or(0, |replica| replica.tap.head());
-        match self
-            .check_level(level)
-            .and_then(|()| self.enqueue(&group, post::encode(&draft)))
-        {
-            Ok(answer) => Pending::new(self.clone(), Arc::clone(channel), &draft, head, answer),
-            Err(error) => Pending::refused(error),
-        }
-    }
-
-    /// Queues a client's pipelined command, which is rejected early under overload.
-    fn enqueue(
-        &self,
-        group: &GroupHandle,
-        command: EncodedCommand,
-    ) -> Result<oneshot::Receiver<CommandOutcome>, WriteError> {
-        self.check_serving()?;
-        group.admit_command(&command)?;
-        if self.groups().is_opening_overloaded(group) {
-            return Err(WriteError::Busy);
-        }
-        group.wake();
-        group.lane().post(command).ok_or(WriteError::Busy)
     }
 
     /// Returns a beat about a second from now. Periodic work shares beats, so that an idle node wakes up

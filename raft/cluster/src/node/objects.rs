@@ -1,7 +1,6 @@
 //! Reads the settings of servers and channels, and updates and deletes them.
 
 use accord_machine::directory::Delete;
-use accord_machine::directory::DeleteRejection;
 use accord_machine::directory::Object;
 use accord_machine::directory::Update;
 use accord_machine::directory::deletion;
@@ -11,7 +10,6 @@ use accord_machine::directory::settings::Settings;
 
 use super::Node;
 use crate::api::Consistency;
-use crate::api::ExecuteError;
 use crate::api::ExecuteResult;
 use crate::api::ReadError;
 use crate::api::WriteError;
@@ -52,15 +50,7 @@ impl Node {
     /// The operation's rejection, or a [`WriteError`].
     pub async fn update<'a>(&self, update: &Update<'a>) -> ExecuteResult<Update<'a>> {
         let directory = self.groups().directory();
-        let recover = async {
-            match update.key {
-                // The repeat changes nothing, and has the result of the original.
-                Some(_) => self.execute_in(&directory, update).await.map_err(unknown),
-                // Only a missing object rejects it, which the caller's next lookup shows.
-                None => Ok(()),
-            }
-        };
-        self.execute_or_recover(&directory, update, recover).await?;
+        self.execute_in(&directory, update).await?;
         let applied = directory.is_caught_up().await;
         applied.map_err(|_| WriteError::OutcomeUnknown.into())
     }
@@ -85,28 +75,10 @@ impl Node {
     /// `NotFound`, or a [`WriteError`]. With `OutcomeUnknown` the deletion may be recorded, and then finishes
     /// by itself.
     pub async fn delete<'a>(&self, delete: &Delete<'a>) -> ExecuteResult<Delete<'a>> {
-        let directory = self.groups().directory();
-        let recover = async {
-            let caught_up = directory.is_caught_up().await;
-            let rows = caught_up.ok().map(|()| self.ctx().directory_rows());
-            match rows.and_then(|rows| deletion::has_tombstone(&rows, delete.object).ok()) {
-                Some(true) => Ok(()),
-                Some(false) => Err(ExecuteError::Rejected(DeleteRejection::NotFound)),
-                None => Err(WriteError::OutcomeUnknown.into()),
-            }
-        };
-        self.execute_or_recover(&directory, delete, recover).await?;
+        self.execute_in(&self.groups().directory(), delete).await?;
         match confirm::everywhere(self.groups(), delete.object).await {
             Ok(true) => Ok(()),
             Ok(false) | Err(_) => Err(WriteError::OutcomeUnknown.into()),
         }
-    }
-}
-
-/// Converts the failure of a repeat, whose original was applied.
-pub(super) fn unknown<R>(error: ExecuteError<R>) -> ExecuteError<R> {
-    match error {
-        ExecuteError::Rejected(_) => error,
-        ExecuteError::Write(_) => WriteError::OutcomeUnknown.into(),
     }
 }

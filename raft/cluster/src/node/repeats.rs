@@ -61,7 +61,12 @@ impl Node {
         let stored = match read(Consistency::Linearizable).await?.messages.pop() {
             Some(message) if is_replaced(&message) => Some(Box::new(message)),
             Some(message) if has_content(&message, draft) => None,
-            None if self.has_text_hash(channel, &post::command(draft)).await? => None,
+            None if self
+                .has_text_hash(channel, &Command::ExtendedPost(post::extended(draft)))
+                .await? =>
+            {
+                None
+            }
             _ => return Err(ExecuteError::Rejected(PostRejection::KeyReused)),
         };
         Ok(Position { stored, ..position })

@@ -1,83 +1,128 @@
-//! The path of every replicated operation except posts: admission, the feature level check, the proposal,
-//! and recovery of a lost result. Posts and changes of messages are pipelined, so they have their own
-//! entry points.
+//! The path of every write: admission, the feature level check, the group's lane, and the decoding of the result.
+//!
+//! A failover changes no result. The lane resends the command, and the group responds with the result that its
+//! session has stored (docs/adr/0003).
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
-use accord_machine::EncodedCommand;
 use accord_machine::Operation;
 use accord_machine::channel::ChannelOp;
 use accord_machine::directory::FIRST_LEVEL;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
 
 use super::Node;
-use crate::api::Channel;
-use crate::api::Consistency;
-use crate::api::ExecuteResult;
-use crate::api::WriteError;
+use super::lost_results::Recovery;
+use crate::api::{Channel, Consistency, ExecuteError, ExecuteResult, WriteError};
 use crate::groups::group::GroupHandle;
 use crate::groups::group::outbox::CommandOutcome;
 
+/// The future for the result of an operation with the output `T` and the rejection `R`. The operation commits even
+/// if this is dropped.
+pub struct Pending<T, R> {
+    submission: Submission,
+    /// [`decode`] for the operation, whose type may borrow from the caller.
+    decode: fn(Outcome) -> Result<T, ExecuteError<R>>,
+}
+
+/// The lane's outcome, or the reason why this node did not queue the command.
+type Outcome = Result<CommandOutcome, WriteError>;
+
+/// The future for the outcome of a command.
+enum Submission {
+    Refused(WriteError),
+    Waiting(oneshot::Receiver<CommandOutcome>, Option<Recovery>),
+    Recovering(BoxFuture<'static, CommandOutcome>),
+}
+
+/// The treatment of a command under overload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Overload {
+    Refuse,
+    Wait,
+}
+
 impl Node {
-    /// Commits an operation in a channel's log and returns its result. The operation is applied at most once,
-    /// even if the leader changes.
+    /// Submits an operation to a channel without waiting for it. This node's writes to a channel commit in the order
+    /// of these calls, each at most once. An overloaded node refuses the operation early.
     ///
-    /// # Errors
-    /// The operation's rejection, or a [`WriteError`].
-    pub async fn execute<O: ChannelOp>(
+    /// The feature level is checked on this node only. A caller that can wait calls [`Node::require_level`] first.
+    pub fn submit<O: ChannelOp>(
         &self,
         channel: &Arc<Channel>,
         operation: &O,
-    ) -> ExecuteResult<O> {
-        self.execute_in(&self.group(channel), operation).await
+    ) -> Pending<O::Output, O::Rejection> {
+        Pending {
+            submission: self.submit_to(&self.group(channel), operation, Overload::Refuse),
+            decode: decode::<O>,
+        }
     }
 
-    /// Like [`Node::execute`], for any group.
-    pub(super) async fn execute_in<O: Operation>(
+    /// Like [`Node::submit`], for a rare operation that should succeed under overload. It first confirms the feature
+    /// level.
+    ///
+    /// # Errors
+    /// The operation's rejection, or a [`WriteError`].
+    pub fn execute<'a, O: ChannelOp + Sync>(
+        &'a self,
+        channel: &Arc<Channel>,
+        operation: &'a O,
+    ) -> BoxFuture<'a, ExecuteResult<O>> {
+        self.execute_in(&self.group(channel), operation)
+    }
+
+    /// Like [`Node::execute`], for any group. The future is boxed, because the compiler cannot prove that an
+    /// `async fn` is `Send` for an operation with two lifetimes.
+    pub(super) fn execute_in<'a, O: Operation + Sync>(
+        &'a self,
+        group: &GroupHandle,
+        operation: &'a O,
+    ) -> BoxFuture<'a, ExecuteResult<O>> {
+        let group = group.clone();
+        Box::pin(async move {
+            self.require_level(O::LEVEL).await?;
+            let outcome = self.submit_to(&group, operation, Overload::Wait).await;
+            decode::<O>(outcome)
+        })
+    }
+
+    fn submit_to<O: Operation>(
         &self,
         group: &GroupHandle,
         operation: &O,
-    ) -> ExecuteResult<O> {
-        let recover = async {
-            operation
-                .output_if_lost()
-                .ok_or(WriteError::OutcomeUnknown.into())
-        };
-        self.execute_or_recover(group, operation, recover).await
+        overload: Overload,
+    ) -> Submission {
+        let recovery = Recovery::new(self, group);
+        match self.enqueue(group, operation, overload) {
+            Ok(outcome) => Submission::Waiting(outcome, Some(recovery)),
+            Err(error) => Submission::Refused(error),
+        }
     }
 
-    /// Like [`Node::execute_in`]. If the operation was applied but its result was lost, awaits `recover`, which
-    /// derives the result from the group's state.
-    pub(super) async fn execute_or_recover<O: Operation>(
+    fn enqueue<O: Operation>(
         &self,
         group: &GroupHandle,
         operation: &O,
-        recover: impl Future<Output = ExecuteResult<O>>,
-    ) -> ExecuteResult<O> {
-        self.execute_command::<O>(group, operation.to_command(), O::LEVEL, recover)
-            .await
-    }
-
-    /// Like [`Node::execute_or_recover`], for a command of the feature level `level` that has the results of `O`:
-    /// the operation itself, or its extended form.
-    pub(super) async fn execute_command<O: Operation>(
-        &self,
-        group: &GroupHandle,
-        command: EncodedCommand,
-        level: u32,
-        recover: impl Future<Output = ExecuteResult<O>>,
-    ) -> ExecuteResult<O> {
+        overload: Overload,
+    ) -> Result<oneshot::Receiver<CommandOutcome>, WriteError> {
+        self.check_level(O::LEVEL)?;
         if !O::RUNS_WHILE_DRAINING {
             self.check_serving()?;
         }
+        let command = operation.to_command();
         group.admit_command(&command)?;
-        self.require_level(level).await?;
-        group.wake();
-        let response = group.lane().submit(command).ok_or(WriteError::Busy)?;
-        let verdict = response.await.unwrap_or(CommandOutcome::Unknown);
-        if let Some(result) = verdict.result::<O>() {
-            return result;
+        if overload == Overload::Refuse && self.groups().is_opening_overloaded(group) {
+            return Err(WriteError::Busy);
         }
-        recover.await
+        group.wake();
+        let outcome = match overload {
+            Overload::Refuse => group.lane().post(command),
+            Overload::Wait => group.lane().submit(command),
+        };
+        outcome.ok_or(WriteError::Busy)
     }
 
     /// Checks that this node accepts new writes.
@@ -114,4 +159,42 @@ impl Node {
             false => Err(WriteError::LevelTooLow { needed: level }),
         }
     }
+}
+
+impl<T, R> Future for Pending<T, R> {
+    type Output = Result<T, ExecuteError<R>>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.submission.poll_unpin(context).map(self.decode)
+    }
+}
+
+impl Future for Submission {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        loop {
+            let (outcome, recovery) = match &mut *self {
+                Submission::Refused(error) => return Poll::Ready(Err(error.clone())),
+                Submission::Recovering(recovering) => {
+                    return recovering.poll_unpin(context).map(Ok);
+                }
+                Submission::Waiting(outcome, recovery) => {
+                    (ready!(outcome.poll_unpin(context)), recovery.take())
+                }
+            };
+            // A lane answers all its commands before it exits. A dropped sender means an unknown outcome.
+            match (outcome.unwrap_or(CommandOutcome::Unknown), recovery) {
+                (CommandOutcome::Repeated(command), Some(recovery)) => {
+                    *self = Submission::Recovering(recovery.run(command).boxed());
+                }
+                (outcome, _) => return Poll::Ready(Ok(outcome)),
+            }
+        }
+    }
+}
+
+fn decode<O: Operation>(outcome: Outcome) -> ExecuteResult<O> {
+    let result = outcome?.result::<O>();
+    result.unwrap_or(Err(WriteError::OutcomeUnknown.into()))
 }

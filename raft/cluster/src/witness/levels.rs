@@ -33,8 +33,8 @@ pub(crate) const FIRST: Levels = Levels {
 /// - Level 8: private channels, members, read marks, display names and long user names.
 /// - Level 9: channel state and signals.
 /// - Level 10: the directory logs departures from channels.
-/// - Level 11: corrections to appends, retention, imports and the erasure of names. Busy channels return to the
-///   fast path.
+/// - Level 11: corrections to appends, retention, imports and the erasure of names. Sessions store results, the
+///   directory tracks the copies of bans, and busy channels return to the fast path.
 ///
 /// Some level-3 versions do not check the stored level at startup. So a higher level also raises the disk
 /// format version, which they do check (`raft/consensus/src/applier.rs`).

@@ -395,14 +395,14 @@ async fn write_once(common: &Common, node: &Node, channel: &Arc<Channel>) {
                 key,
                 bytes_max: 4_096,
             };
-            if let Ok(changed) = node.submit_checked(channel, edit, key.is_some()).await {
+            if let Ok(changed) = node.change_checked(channel, edit).await {
                 let edits = &mut common.changes.borrow_mut().acknowledged.edits;
                 edits.entry(seq).or_default().insert(changed.pos, text);
             }
         }
         20..23 => {
             if let Ok(changed) = node
-                .submit_change(channel, &channel::Delete { seq, author: None }, true)
+                .change(channel, &channel::Delete { seq, author: None })
                 .await
             {
                 common
@@ -423,7 +423,7 @@ async fn write_once(common: &Common, node: &Node, channel: &Arc<Channel>) {
                 is_on: !random().is_multiple_of(3),
                 key,
             };
-            drop(node.submit_change(channel, &react, key.is_some()).await);
+            drop(node.change(channel, &react).await);
         }
         34..39 => stream(common, node, channel).await,
         _ => drop(
@@ -449,7 +449,7 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
         })),
         ..clients::draft(None)
     };
-    let Ok(posted) = node.submit(channel, draft).await else {
+    let Ok(posted) = node.post(channel, draft).await else {
         return;
     };
     let (seq, count, ends) = (posted.seq, 4 + random() % 12, !random().is_multiple_of(4));
@@ -458,7 +458,7 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
         let indexes = next.saturating_sub(2)..count.min(next + 5);
         let append = |index| {
             let (text, is_end) = (&token(index), ends && index + 1 == count);
-            node.submit_checked(
+            node.change_checked(
                 channel,
                 channel::Append {
                     seq,
@@ -467,7 +467,6 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
                     text,
                     is_end,
                 },
-                true,
             )
         };
         let results = join_all(indexes.clone().map(append)).await;
@@ -511,7 +510,7 @@ async fn repeat_with_other_text(
         text: "other",
         is_end: false,
     });
-    if node.submit_change(channel, &append, true).await.is_ok() {
+    if node.change(channel, &append).await.is_ok() {
         common.checker.borrow_mut().violation(format!(
             "message {seq} confirmed another text at index {index}"
         ));
@@ -560,7 +559,7 @@ async fn recreate_channel(common: &Common, node: &Node, server: [u8; 16]) {
     };
     let deleted = common.changes.borrow().deleted_channels.clone();
     if let Some(channel) = deleted.last()
-        && node.submit(channel, clients::draft(None)).await.is_ok()
+        && node.post(channel, clients::draft(None)).await.is_ok()
     {
         violation("acknowledged a post", channel);
     }
@@ -576,7 +575,7 @@ async fn recreate_channel(common: &Common, node: &Node, server: [u8; 16]) {
     if deleted.iter().any(|it| it.id == channel.id) {
         violation("was created again", &channel);
     }
-    drop(node.submit(&channel, clients::draft(None)).await);
+    drop(node.post(&channel, clients::draft(None)).await);
     let object = Object::Channel(server, channel.id);
     if node
         .delete(&directory::Delete { object, key: None })

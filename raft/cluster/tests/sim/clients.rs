@@ -156,7 +156,7 @@ pub async fn send(
     channel: &Arc<Channel>,
     draft: Draft,
 ) -> Result<u64, ExecuteError<PostRejection>> {
-    let result = node.submit(channel, draft).await;
+    let result = node.post(channel, draft).await;
     let mut checker = common.checker.borrow_mut();
     match result {
         Ok(position) => {

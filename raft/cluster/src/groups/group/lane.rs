@@ -11,6 +11,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering;
 use std::task;
@@ -21,18 +22,22 @@ use accord_consensus::LeaderChanges;
 use accord_consensus::Leadership;
 use accord_consensus::Proposal;
 use accord_consensus::ProposeError;
+use accord_consensus::UnopenedRows;
 use accord_consensus::write_trace;
 use accord_consensus::write_trace::Step;
 use accord_machine::BATCH_BYTES_MAX;
 use accord_machine::BatchBuilder;
 use accord_machine::COMMANDS_PER_BATCH_MAX;
 use accord_machine::COMMANDS_PER_PART_MAX;
+use accord_machine::DIRECTORY;
 use accord_machine::EncodedCommand;
 use accord_machine::PART_BYTES_MAX;
 use accord_machine::PART_LENGTH_BYTES;
 use accord_machine::PARTS_MAX;
 use accord_machine::Part;
 use accord_machine::SessionId;
+use accord_machine::directory;
+use accord_machine::directory::RESULTS_LEVEL;
 use accord_runtime::vital;
 use accord_storage::GroupId;
 use accord_storage::Store;
@@ -131,6 +136,8 @@ pub(crate) struct LaneResources {
     pub(crate) commands: Arc<Budget>,
     parts: Arc<Budget>,
     pub(crate) gates: Arc<Gates>,
+    /// Whether a lane has seen that the cluster has reached [`RESULTS_LEVEL`].
+    has_results_level: Arc<AtomicBool>,
 }
 
 impl LaneResources {
@@ -140,6 +147,7 @@ impl LaneResources {
             commands: Budget::new(memory.commands),
             parts: Budget::new(memory.parts),
             gates: Arc::default(),
+            has_results_level: Arc::default(),
         }
     }
 }
@@ -320,6 +328,7 @@ pub(crate) fn start(group: &GroupHandle, lane_resources: &LaneResources) -> Lane
         turn: 0,
         store: ctx.store.clone(),
         sequences: Arc::clone(&lane_resources.sequences),
+        has_results_level: Arc::clone(&lane_resources.has_results_level),
         clocks: Arc::clone(&ctx.clocks),
         is_throttled: false,
         is_deleted: false,
@@ -356,6 +365,7 @@ struct Lane {
     turn: usize,
     store: Store,
     sequences: Arc<Sequences>,
+    has_results_level: Arc<AtomicBool>,
     clocks: Arc<Clocks>,
     /// Whether proposals are paused by back pressure from the local store.
     is_throttled: bool,
@@ -637,10 +647,23 @@ impl Lane {
             return Some((self.outbox.next(now, 0)?, None));
         }
         let mut permit = self.admission.admit(|| self.outbox.demand(), now)?;
+        self.outbox.set_keeps_results(self.has_results_level());
         let sending = self.outbox.next(now, permit.bytes)?;
         permit.sent(sending.part.len(), now);
         self.trace(&sending.part, Step::Accepted);
         Some((sending, Some(permit)))
+    }
+
+    /// Returns whether all replicas can store results. The level never falls, so this usually needs no read.
+    fn has_results_level(&self) -> bool {
+        if self.has_results_level.load(Ordering::Relaxed) {
+            return true;
+        }
+        let level = directory::level(&UnopenedRows::new(self.store.clone(), DIRECTORY));
+        let has_level = level.is_ok_and(|level| level >= RESULTS_LEVEL);
+        self.has_results_level
+            .fetch_or(has_level, Ordering::Relaxed);
+        has_level
     }
 
     /// Responds "not leader" to all queued forwarded parts.

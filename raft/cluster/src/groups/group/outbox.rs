@@ -3,7 +3,8 @@
 //! Commands are numbered within a session and sent in parts, several in flight at a time. The group's state
 //! machine applies each number once and in order, so a part with an unknown result is simply resent to the
 //! current leader. (For sessions, see the Raft dissertation, section 6.3. For the window of numbered parts,
-//! see Kafka's idempotent producer.)
+//! see Kafka's idempotent producer.) Each part names the earlier parts whose results are still awaited, and the
+//! group stores those, so a resent part gets its original results.
 //!
 //! The group stores only the newest session of each node and rejects older ones. That happens to a node that
 //! has lost its session counter ([`crate::groups::group::sequence`]). The outbox then starts a new session above the stored
@@ -24,6 +25,7 @@ use accord_machine::BatchError;
 use accord_machine::COMMANDS_PER_PART_MAX;
 use accord_machine::EncodedCommand;
 use accord_machine::EncodedResult;
+use accord_machine::KEPT_PARTS_MAX;
 use accord_machine::PART_BYTES_MAX;
 use accord_machine::PART_HEADER_BYTES;
 use accord_machine::PartBuilder;
@@ -34,9 +36,10 @@ use tokio::time::Instant;
 
 use super::gate::Demand;
 
-/// The maximum number of parts in flight. It is enough to cover the round trip to the leader and a commit,
-/// and low enough that queued commands form large parts.
-pub(crate) const PARTS_IN_FLIGHT_MAX: usize = 8;
+/// The maximum number of parts from the oldest unanswered one to the newest. The group must be able to store all
+/// their results. It is enough to cover the round trip to the leader and a commit, and low enough that queued
+/// commands form large parts.
+pub(crate) const PARTS_IN_FLIGHT_MAX: usize = KEPT_PARTS_MAX as usize;
 /// The time for which a part with an unknown result is retried before its session is abandoned.
 pub(crate) const ABANDON_AFTER: Duration = Duration::from_secs(30);
 
@@ -55,8 +58,8 @@ pub(crate) enum CommandOutcome {
     Applied(EncodedResult),
     /// Not applied: the group could not decode the command, or it exceeds a limit.
     Malformed,
-    /// An earlier attempt applied the command, and its response was lost.
-    Repeated,
+    /// An earlier attempt applied this command, and the group has not stored its result.
+    Repeated(EncodedCommand),
     /// Not applied: no leader accepted the command in time.
     NoLeader,
     /// Not applied: the leader's disk is nearly full.
@@ -96,6 +99,8 @@ pub(crate) struct AttemptId {
 
 #[derive(Debug)]
 struct InFlightPart<R> {
+    /// The number of parts that the outbox built before this one, and did not take back.
+    ordinal: u64,
     first: u64,
     part: Bytes,
     /// The part's commands. A command that has timed out is `None`.
@@ -111,6 +116,9 @@ struct InFlightPart<R> {
 pub(crate) struct Outbox<R> {
     session: SessionId,
     next_number: u64,
+    next_ordinal: u64,
+    /// Whether new parts ask the group to store their results.
+    keeps_results: bool,
     /// Incremented whenever all parts are resent. A late response from an older epoch still counts as a
     /// result, but triggers no retry.
     epoch: u64,
@@ -127,11 +135,18 @@ impl<R> Outbox<R> {
         Outbox {
             session,
             next_number: 1,
+            next_ordinal: 0,
+            keeps_results: false,
             epoch: 0,
             stalled: false,
             waiting: VecDeque::new(),
             flights: VecDeque::new(),
         }
+    }
+
+    /// Sets whether new parts ask the group to store their results, which every replica must support.
+    pub(crate) fn set_keeps_results(&mut self, keeps_results: bool) {
+        self.keeps_results = keeps_results;
     }
 
     pub(crate) fn push(&mut self, draft: PendingCommand<R>) {
@@ -156,7 +171,7 @@ impl<R> Outbox<R> {
                 self.flights.push_back(flight);
                 break;
             }
-            self.next_number = flight.first;
+            (self.next_number, self.next_ordinal) = (flight.first, flight.ordinal);
             for draft in flight.drafts.into_iter().rev().flatten() {
                 self.waiting.push_front(draft);
             }
@@ -167,7 +182,7 @@ impl<R> Outbox<R> {
     pub(crate) fn has_new_part(&self) -> bool {
         !self.stalled
             && !self.waiting.is_empty()
-            && self.flights.len() < PARTS_IN_FLIGHT_MAX
+            && self.kept_parts().is_some()
             && self
                 .flights
                 .iter()
@@ -358,10 +373,18 @@ impl<R> Outbox<R> {
         found.filter(|_| ticket.session == self.session)
     }
 
+    /// Counts the parts from the oldest unanswered one through a new one. Returns `None` if they are too many.
+    fn kept_parts(&self) -> Option<u8> {
+        let oldest = self
+            .flights
+            .front()
+            .map_or(self.next_ordinal, |it| it.ordinal);
+        let parts = u8::try_from(self.next_ordinal - oldest + 1).ok();
+        parts.filter(|parts| *parts <= KEPT_PARTS_MAX)
+    }
+
     fn build_part(&mut self, now: Instant, bytes_max: usize) -> Option<usize> {
-        if self.flights.len() == PARTS_IN_FLIGHT_MAX || self.waiting.is_empty() {
-            return None;
-        }
+        let kept_parts = self.kept_parts().filter(|_| !self.waiting.is_empty())?;
         let first = self.next_number;
         let (mut count, mut bytes) = (0, 0);
         for draft in self.waiting.iter().take(COMMANDS_PER_PART_MAX) {
@@ -372,6 +395,9 @@ impl<R> Outbox<R> {
         }
         let mut drafts = Vec::with_capacity(count);
         let mut builder = PartBuilder::with_capacity(self.session, first, bytes);
+        if self.keeps_results {
+            builder = builder.keeping(kept_parts);
+        }
         while let Some(draft) = self.waiting.front().filter(|_| drafts.len() < count) {
             match builder.push(&draft.command) {
                 Ok(()) => {}
@@ -392,6 +418,7 @@ impl<R> Outbox<R> {
         share_part_bytes(&part, &mut drafts);
         self.next_number = first + count;
         self.flights.push_back(InFlightPart {
+            ordinal: self.next_ordinal,
             first,
             part,
             drafts,
@@ -399,6 +426,7 @@ impl<R> Outbox<R> {
             in_flight_epoch: None,
             since: now,
         });
+        self.next_ordinal += 1;
         Some(self.flights.len() - 1)
     }
 
@@ -441,18 +469,26 @@ impl<R> Outbox<R> {
             .flights
             .remove(position)
             .expect("the position is in range");
+        // Only a jump of the cluster's clock by a day can delete awaited results, and no simulation has one.
+        #[cfg(feature = "sim")]
+        assert!(
+            accord_machine::Part::peek(&flight.part).is_ok_and(|part| part.kept_parts == 0)
+                || !responses.contains(&Response::Repeated),
+            "the group has lost the results of an unconfirmed part"
+        );
         let mut answers = Completions::with_capacity(responses.len());
         let drafts = flight.drafts.into_iter().zip(responses);
         answers.extend(drafts.filter_map(|(draft, outcome)| {
+            let draft = draft?;
             let verdict = match outcome {
-                Response::Repeated => CommandOutcome::Repeated,
+                Response::Repeated => CommandOutcome::Repeated(draft.command),
                 Response::Applied(result) => CommandOutcome::Applied(result),
                 Response::Malformed => CommandOutcome::Malformed,
                 Response::OutOfTurn { .. } | Response::SessionUnknown { .. } => {
                     CommandOutcome::Unknown
                 }
             };
-            draft.map(|draft| (draft.reply, verdict))
+            Some((draft.reply, verdict))
         }));
         answers
     }
@@ -521,7 +557,7 @@ impl<R> Outbox<R> {
                 self.flights.push_back(flight);
                 break;
             }
-            self.next_number = flight.first;
+            (self.next_number, self.next_ordinal) = (flight.first, flight.ordinal);
             answers.extend(complete_all(flight, &CommandOutcome::NoDiskSpace));
         }
         answers.extend(
@@ -656,6 +692,24 @@ mod tests {
         assert_eq!(outbox.next(now, usize::MAX).unwrap().part, second.part);
         let late = outbox.complete_attempt(first.ticket, done(2), above);
         assert_eq!(late.len(), 2, "a late answer is an answer");
+    }
+
+    #[test]
+    fn a_part_keeps_the_results_since_the_oldest_unanswered_one() {
+        let (mut outbox, now) = outbox(20);
+        outbox.set_keeps_results(true);
+        let kept_parts = |sending: &OutgoingPart| Part::peek(&sending.part).unwrap().kept_parts;
+        let oldest = outbox.next(now, 0).unwrap();
+        assert_eq!(kept_parts(&oldest), 1);
+        for expected in 2..=KEPT_PARTS_MAX {
+            let sending = outbox.next(now, 0).unwrap();
+            assert_eq!(kept_parts(&sending), expected);
+            outbox.complete_attempt(sending.ticket, done(1), above);
+        }
+        assert!(!outbox.has_new_part());
+        assert_eq!(outbox.next(now, 0), None);
+        outbox.complete_attempt(oldest.ticket, done(1), above);
+        assert_eq!(kept_parts(&outbox.next(now, 0).unwrap()), 1);
     }
 
     #[test]
@@ -896,14 +950,17 @@ mod tests {
     proptest! {
         /// Whatever is lost, delayed, refused or answered late, and whatever other lives of the node
         /// have opened sessions above this one: each command is answered once, is taken once at most
-        /// and in order, and was taken if that is what was answered.
+        /// and in order, and was taken if that is what was answered. With stored results, the answer has the
+        /// command's own position.
         #[test]
         fn commands_are_taken_once_and_in_order(
             steps in proptest::collection::vec(
                 (0u64..4, fate(), any::<bool>(), proptest::option::weighted(0.04, 1..20_u128)), 1..80),
+            keeps_results: bool,
         ) {
             let now = Instant::now();
             let mut outbox: Outbox<u64> = Outbox::new(session(1));
+            outbox.set_keeps_results(keeps_results);
             let mut group = Group::new();
             let mut delayed: Vec<OutgoingPart> = Vec::new();
             let mut answered = std::collections::BTreeMap::new();
@@ -970,8 +1027,12 @@ mod tests {
             for (number, verdict) in &answered {
                 let taken = group.posted.binary_search(number).is_ok();
                 match verdict {
-                    CommandOutcome::Repeated => prop_assert!(taken),
-                    CommandOutcome::Applied(_) => prop_assert!(taken && is_posted(verdict)),
+                    CommandOutcome::Repeated(_) => prop_assert!(taken && !keeps_results),
+                    CommandOutcome::Applied(_) => {
+                        let posted = verdict.result::<Post<'_>>().unwrap().unwrap();
+                        prop_assert!(taken && posted.id == u128::from(*number).to_be_bytes());
+                        prop_assert!(others || posted.seq == number + 1);
+                    }
                     // With one session, all are taken in the end.
                     CommandOutcome::Unknown => prop_assert!(taken || others),
                     verdict => prop_assert!(false, "{:?}", verdict),

@@ -8,15 +8,15 @@ use crate::api::ExecuteResult;
 use crate::api::WriteError;
 
 impl CommandOutcome {
-    /// Returns the result of the operation `O`, or `None` if an earlier attempt applied the operation and its
-    /// result was lost.
+    /// Returns the result of the operation `O`, or `None` if an earlier attempt applied the operation and the
+    /// group has not stored its result.
     pub(crate) fn result<O: Operation>(&self) -> Option<ExecuteResult<O>> {
         let error = match self {
             CommandOutcome::Applied(result) => match result.decode::<O>() {
                 Ok(result) => return Some(result.map_err(ExecuteError::Rejected)),
                 Err(_) => unexpected::<O>(self),
             },
-            CommandOutcome::Repeated => return None,
+            CommandOutcome::Repeated(_) => return None,
             CommandOutcome::Malformed => unexpected::<O>(self),
             CommandOutcome::NoLeader => WriteError::NoLeader,
             CommandOutcome::Overloaded => WriteError::Busy,

@@ -74,7 +74,7 @@ pub(super) async fn write(common: Rc<Common>, node: Node) {
             }
             continue;
         };
-        if let Ok(posted) = node.submit(&channel, clients::draft(None)).await {
+        if let Ok(posted) = node.post(&channel, clients::draft(None)).await {
             let expiry = &mut common.changes.borrow_mut().expiry;
             expiry.timestamps_ms.insert(posted.seq, posted.timestamp_ms);
         }

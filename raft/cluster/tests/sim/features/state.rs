@@ -74,8 +74,7 @@ pub(super) async fn submit(
     channel: &Arc<Channel>,
     draft: &TransactionDraft,
 ) -> Outcome<Transacted, TransactRejection> {
-    let draft = Arc::new(draft.clone());
-    Outcome::of(node.submit_transaction(channel, &draft).await)
+    Outcome::of(node.transact(channel, draft).await)
 }
 
 async fn write(common: &Common, node: &Node, channel: usize, seen: &StateSnapshot) {

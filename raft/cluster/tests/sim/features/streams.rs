@@ -130,7 +130,7 @@ impl<'a> Writer<'a> {
             is_pipelined,
         };
         let target = channels::get(self.common, self.channel);
-        let result = self.node.submit_change(&target, &append, true).await;
+        let result = self.node.change(&target, &append).await;
         let outcome = match Outcome::of(result.map(drop)) {
             // This may be the result of a repeat, whose first attempt was applied before the message was removed.
             Outcome::Rejected(ChangeRejection::Deleted | ChangeRejection::Trimmed { .. }) => {

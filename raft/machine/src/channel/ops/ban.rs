@@ -28,10 +28,6 @@ impl Operation for Ban<'_> {
     const RELEASED_TAGS: &'static [u8] = &[tag::DONE];
     type Output = ();
     type Rejection = NoRejection;
-
-    fn output_if_lost(&self) -> Option<()> {
-        Some(())
-    }
 }
 
 impl ChannelOp for Ban<'_> {

@@ -49,10 +49,6 @@ impl Operation for RecordBackup {
     fn frees_space(&self) -> bool {
         true
     }
-
-    fn output_if_lost(&self) -> Option<()> {
-        Some(())
-    }
 }
 
 impl DirectoryOp for RecordBackup {

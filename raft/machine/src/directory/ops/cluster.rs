@@ -86,10 +86,6 @@ impl Operation for RaiseLevel {
     const RELEASED_TAGS: &'static [u8] = &[tag::DONE];
     type Output = ();
     type Rejection = NoRejection;
-
-    fn output_if_lost(&self) -> Option<()> {
-        Some(())
-    }
 }
 
 impl DirectoryOp for RaiseLevel {

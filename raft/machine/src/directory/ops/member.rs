@@ -94,14 +94,6 @@ impl Operation for ChangeMember<'_> {
     const LEVEL: u32 = MEMBERS_LEVEL;
     type Output = ();
     type Rejection = RuleRejection;
-
-    fn output_if_lost(&self) -> Option<()> {
-        let cannot_fail = matches!(
-            self.change,
-            Change::Ban(_) | Change::Leave { .. } | Change::Read { .. }
-        );
-        cannot_fail.then_some(())
-    }
 }
 
 impl DirectoryOp for ChangeMember<'_> {

@@ -96,10 +96,6 @@ impl Operation for Reconcile {
     fn frees_space(&self) -> bool {
         true
     }
-
-    fn output_if_lost(&self) -> Option<()> {
-        Some(())
-    }
 }
 
 impl DirectoryOp for Reconcile {

@@ -44,10 +44,6 @@ impl Operation for SetDisplayName<'_> {
     const LEVEL: u32 = MEMBERS_LEVEL;
     type Output = ();
     type Rejection = NoRejection;
-
-    fn output_if_lost(&self) -> Option<()> {
-        Some(())
-    }
 }
 
 impl DirectoryOp for SetDisplayName<'_> {
