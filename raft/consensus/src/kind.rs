@@ -1,5 +1,5 @@
-//! The requests that the replicas of a group make of each other: bytes in a frame's header. Numbers are part of
-//! the protocol: add, never reuse. Those from 8 on that are not here are in `raft/cluster/src/kind.rs`.
+//! The numbers of the requests between the replicas of a group. They are part of the protocol, so none is reused.
+//! `raft/cluster/src/node/peers.rs` lists all requests.
 
 use std::time::Duration;
 

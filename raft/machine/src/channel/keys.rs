@@ -79,8 +79,8 @@ pub(super) const MESSAGE_TAGS: [u8; 6] = [
 /// The hash of a username and an idempotency key.
 pub(super) type KeyHash = [u8; 16];
 
-/// Whether a key belongs to the Raft layer, the head, a session or the expiry index. These rows depend on how
-/// commands reached the log, so the logical hash skips them.
+/// Whether a key belongs to the Raft layer, the head, a session, the expiry index or the copying of bans. These rows
+/// depend on how commands reached the log, so the logical hash skips them.
 pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
     matches!(
         key.first(),
@@ -89,7 +89,8 @@ pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
                 | EXPIRY_TAG
                 | CHANGE_KEY_EXPIRY_TAG
                 | RESULT_EXPIRY_TAG
-                | PART_RESULTS_TAG)
+                | PART_RESULTS_TAG
+                | COPIED_BANS_TAG)
         )
     )
 }

@@ -31,7 +31,7 @@ use crate::rpc::positions::POSITIONS_MAX;
 
 /// The maximum number of groups woken concurrently. It is low because they compete with client requests.
 const CONCURRENCY_MAX: usize = 8;
-/// The timeout for a `POSITIONS` request of the maximum size.
+/// The timeout for a request for positions of the maximum size.
 const POSITIONS_DEADLINE: Duration = Duration::from_secs(10);
 /// Bounds of the exponential backoff after a failed request or wake-up.
 const PAUSE_MIN: Duration = Duration::from_millis(250);

@@ -4,7 +4,7 @@
 //! directory's leader        group's leader                   new replica      every node
 //! `scan`: choose a target
 //! BeginMoves
-//! `coordinator` ── MOVE ──▶ `driver` ── ADMIT ─────────────▶ `admission`
+//! `coordinator` ─ advance ▶ `driver` ── admit ─────────────▶ `admission`
 //!                           add a learner, copy ───────────▶
 //!                           joint, then uniform voters
 //! FinishMoves ◀── done ──── transfer leadership

@@ -21,7 +21,7 @@ use crate::groups::recovery::survivors::choice::Choices;
 use crate::health::recovery::Recovery;
 use crate::rpc;
 
-/// The number of groups examined per page. A page must fit into one `POSITIONS` request.
+/// The number of groups examined per page. A page must fit into one request for positions.
 const PAGE_GROUPS: usize = 1_000;
 /// The timeout for a peer to report the positions of one page.
 const PAGE_DEADLINE: Duration = Duration::from_secs(10);

@@ -2,7 +2,7 @@
 //!
 //! Every node measures its own disk, pauses and links (`gauges`, `link`), and sends a `report` to all peers
 //! once a second (`monitor`). Each node compares itself with its peers' reports (`verdict`) and declares in
-//! its own report whether it is slow, so all nodes agree on which are slow. `board` stores the reports for
+//! its own report whether it is slow, so all nodes agree on which are slow. `health::vitals` stores the reports for
 //! the leadership policy, `problems` and the metrics.
 
 mod gauges;

@@ -14,9 +14,9 @@
 //!    entry that its lost acknowledgements could have helped to commit.
 //! 3. **Recovered.** A durable mark makes the replica an ordinary voter.
 //!
-//! `state` persists the progress, `promise` performs the first step, and `run` performs the other steps for
-//! all groups. `news` notifies the peers. `rules` holds the decisions, and `model` checks them. `plan` finds
-//! the channels that lost their majority. `survivors` chooses the copies that continue after `accord recover`.
+//! `promise` performs the first step, and `controllers/recovery/` performs the others for all groups.
+//! `health/recovery.rs` persists the progress. `rules` holds the decisions, and `model` checks them. `survivors`
+//! chooses the copies that continue after `accord recover`.
 
 #[cfg(test)]
 mod model;
