@@ -254,8 +254,19 @@ impl Group {
     /// # Errors
     /// Passes [`Error::Misuse`] to `done` if the cached entry at the index of `last` has a different term.
     pub fn truncate_after(&self, last: Option<LogId>, done: Done) {
+        self.truncate_after_with(last, |_| true, done);
+    }
+
+    /// Like [`truncate_after`](Self::truncate_after), but queues no erasure if all removed entries are cached, and
+    /// `needs_erasure` is false for their payloads.
+    pub fn truncate_after_with(
+        &self,
+        last: Option<LogId>,
+        needs_erasure: fn(&[u8]) -> bool,
+        done: Done,
+    ) {
         let shared = self.shared();
-        shared.change(done, |mem| shared.plan_truncate(mem, last));
+        shared.change(done, |mem| shared.plan_truncate(mem, last, needs_erasure));
     }
 
     /// Purges the Raft log up to and including `upto`. Only the purge mark moves: the entries remain readable
@@ -492,7 +503,12 @@ impl Shared {
         })
     }
 
-    fn plan_truncate(&self, mem: &mut QueuedState, last: Option<LogId>) -> Result<Change, Error> {
+    fn plan_truncate(
+        &self,
+        mem: &mut QueuedState,
+        last: Option<LogId>,
+        needs_erasure: fn(&[u8]) -> bool,
+    ) -> Result<Change, Error> {
         let keep = last.max_by_index(mem.hard.meta.purged);
         let Some(end) = mem
             .last
@@ -514,7 +530,10 @@ impl Shared {
         let key = |index| keys::entry(self.id, generation, index).to_vec();
         let (from, to) = (key(first), keys::after(&key(end.index)));
         let mut steps = delete_entries(self.id, generation, first..end.index.saturating_add(1));
-        steps.push(self.core.erasure.stale(self.id, Family::Log, from, to));
+        let mut removed = (first..=end.index).map(|index| mem.entry_cache.get(index));
+        if removed.any(|entry| entry.is_none_or(|it| needs_erasure(&it.payload))) {
+            steps.push(self.core.erasure.stale(self.id, Family::Log, from, to));
+        }
         match keep {
             Some(keep) => mem.entry_cache.truncate_after(keep.index),
             None => mem.entry_cache.clear(),

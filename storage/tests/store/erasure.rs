@@ -473,3 +473,19 @@ fn reclaiming_frees_the_state_rows_that_a_floor_names() {
     assert!(sst_bytes(dir.path()) < 1 << 20);
     assert!(store.state_row(GROUP, &key(127)).unwrap().is_some());
 }
+
+#[test]
+fn a_truncation_queues_an_erasure_only_if_a_removed_entry_needs_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(options(dir.path())).unwrap();
+    let group = store.group(GROUP).unwrap();
+    let entries = [&b"text"[..], b"blank", b"text", b"blank", b"blank"];
+    let entries = (0..).zip(entries).map(|(index, it)| entry(1, index, it));
+    group.append(entries.collect(), fine());
+    for (keep, pending) in [(2, 0), (0, 1)] {
+        wait(|done| group.truncate_after_with(Some(id(1, keep)), |it| it == b"text", done))
+            .unwrap();
+        store.count_erasures().unwrap();
+        assert_eq!(store.erasures_pending(), pending);
+    }
+}

@@ -165,10 +165,10 @@ async fn attempt(groups: &Groups, directory: &Replica) -> Result<(), Rejection> 
         groups.reconcile(&steps).await;
         return Ok(());
     }
-    let members = [&goal.voters[..], &goal.joining].concat();
-    let index = change.set_learners(&members).await.map_err(Rejection::of)?;
+    let nodes = [&goal.voters[..], &goal.joining].concat();
+    let index = change.set_learners(&nodes).await.map_err(Rejection::of)?;
     let have_all = |holders: &[NodeId]| {
-        members
+        nodes
             .iter()
             .all(|node| holders.contains(node) || !ctx.is_up(*node))
     };

@@ -147,7 +147,7 @@ impl Service for PeerService {
         let known = known.as_deref().map(Disk::decode).transpose()?;
         match disk.check_against(node, known)? {
             Admitted::Known => Ok(()),
-            // The witness records the disk once the introduction has shown that the node is a member.
+            // The witness records the disk once the introduction has shown that the node is in the roster.
             Admitted::New if known.is_none() && ctx.roster.state(node).is_none() => Ok(()),
             // A copy of a node that rejoins from another machine must not lock out the running node.
             Admitted::New if known.is_some() && ctx.is_up(node) => Err(format!(

@@ -481,7 +481,7 @@ impl Witness {
     /// Handles a peer's refusal of this node's disk. May block on an fsync.
     ///
     /// The file of a cluster's first node may list only itself. With an empty disk, that node bootstraps a second
-    /// cluster, and stops here when a member of the first one connects.
+    /// cluster, and stops here when a node of the first one connects.
     pub(crate) fn handle_refused_disk(&self, by: NodeId) {
         if self.is_new && self.ctx.roster.view().nodes.len() == 1 {
             let why = second_cluster(self.node, by);
@@ -785,10 +785,10 @@ impl Witness {
     fn others_seen(&self) -> Vec<ReportedMark> {
         let seen = lock(&self.seen);
         let view = self.ctx.roster.view();
-        let members = seen
+        let listed = seen
             .iter()
             .filter(|(node, _)| view.nodes.contains_key(node));
-        let all = members.flat_map(|(node, memory)| {
+        let all = listed.flat_map(|(node, memory)| {
             memory.marks().map(|reached| ReportedMark {
                 node: *node,
                 disk: memory.disk,
@@ -864,10 +864,10 @@ fn emptied(node: NodeId) -> Rejection {
     ))
 }
 
-fn second_cluster(node: NodeId, member: NodeId) -> Rejection {
+fn second_cluster(node: NodeId, other: NodeId) -> Rejection {
     Rejection::of(format_args!(
         "node {node} started a new cluster on an empty data directory, but it belongs to the running cluster of \
-         node {member}. Add a [[node]] section for node {member} to its file, and run `accord rejoin --config FILE \
+         node {other}. Add a [[node]] section for node {other} to its file, and run `accord rejoin --config FILE \
          --node {node}`"
     ))
 }

@@ -22,6 +22,7 @@ use super::types::Entry;
 use super::types::LogId;
 use super::types::TypeConfig;
 use super::types::Vote;
+use crate::payload::is_batch;
 use crate::store::completion;
 use crate::write_trace;
 use crate::write_trace::Step;
@@ -151,7 +152,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let (done, written) = completion();
         let last = last_log_id.as_ref().map(types::stored_log_id);
-        self.group.truncate_after(last, done);
+        // An election often replaces a blank entry, which must not count as text to erase.
+        self.group.truncate_after_with(last, is_batch, done);
         written.wait().await
     }
 

@@ -30,7 +30,7 @@ pub(crate) enum Penalty {
 pub(crate) struct Candidate {
     pub(crate) node: NodeId,
     pub(crate) handicap: Penalty,
-    /// The round-trip time to the farthest member of the candidate's nearest quorum, if measured.
+    /// The round-trip time to the farthest node of the candidate's nearest quorum, if measured.
     pub(crate) round_trip: Option<Duration>,
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn part(groups: &Arc<Groups>, from: NodeId, mut body: Bytes, reply: R
 }
 
 /// Checks that the part belongs to a session of its sender. A group therefore stores sessions only for
-/// cluster members, and no node can end another node's session.
+/// the nodes of the roster, and no node can end another node's session.
 fn is_part_of(node: NodeId, bytes: &Bytes) -> Result<(), Rejection> {
     match Part::peek(bytes) {
         Ok(header) if header.session.node == node => Ok(()),
