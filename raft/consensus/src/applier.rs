@@ -342,6 +342,8 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
                 | ChangeRule(_)
                 | CreateWithMembers(_)
                 | ChangeMember(_)
+                | ChangeBan(_)
+                | FinishBanCopies(_)
                 | Cluster(_)
                 | Reconcile(_)
                 | RecordBackup(_)

@@ -52,7 +52,8 @@ pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
     }
     // Log errors, in case the node has to exit. Silence the recovery module: on a rejoining node it would
     // recommend this same command.
-    logging::start(LogFormat::Human, Some("error,accord_raft::recovery=off"))?;
+    let filter = "error,accord_raft::groups::recovery=off,accord_raft::controllers::recovery=off";
+    logging::start(LogFormat::Human, Some(filter))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;

@@ -46,6 +46,17 @@ const MOVED: [(&str, &str); 4] = [
     ("accord::net::outbound", "accord::outbound"),
     ("accord::telemetry::logging", "accord::logging"),
 ];
+/// Folders of `accord_raft`, each with the modules in it that earlier releases had at the crate's root.
+#[rustfmt::skip]
+const NESTED: [(&str, &[&str]); 4] = [
+    ("controllers", &[
+        "agenda", "backup", "clocks", "deletion", "disk_space", "erasure", "hibernation", "leadership", "moves",
+        "recovery", "retention", "vitals", "witness",
+    ]),
+    ("groups", &["elections", "feed", "group", "recovery"]),
+    ("offline", &["restore"]),
+    ("rpc", &["query"]),
+];
 /// The time that an exiting process waits for its log to drain. The shutdown deadline leaves half a second.
 const FINAL_FLUSH_MAX: Duration = Duration::from_millis(400);
 /// The time that a panic waits for the log to drain. It is short, because most panics do not end the process
@@ -114,6 +125,13 @@ fn with_parts(filter: &str) -> String {
             (rest.is_empty() || rest.starts_with("::")).then(|| format!("{part}{rest}={level}"))
         });
         directives.extend(of_parts);
+        let path = target.strip_prefix("accord_raft::").unwrap_or_default();
+        let module = path.split("::").next().unwrap_or_default();
+        let folders = NESTED
+            .iter()
+            .filter(|(_, modules)| modules.contains(&module));
+        directives
+            .extend(folders.map(|(folder, _)| format!("accord_raft::{folder}::{path}={level}")));
     }
     // The original directives come last, so an explicit one for a crate wins.
     directives.push(filter.to_owned());
@@ -217,7 +235,11 @@ mod tests {
             "accord_raft::transport::dial=trace",
             "accord_transport::dial=trace,accord_raft::transport::dial=trace",
         );
-        check("accord_raft::group=trace", "accord_raft::group=trace");
+        check("accord_raft::node=trace", "accord_raft::node=trace");
+        check(
+            "accord_raft::recovery=off",
+            "accord_raft::controllers::recovery=off,accord_raft::groups::recovery=off,accord_raft::recovery=off",
+        );
         check(
             "accord::tls=debug",
             "accord::net::tls=debug,accord::tls=debug",

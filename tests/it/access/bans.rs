@@ -12,6 +12,8 @@ fn a_ban_that_is_lifted_while_its_channel_is_down_ends_without_a_retry() {
         let (channel, bans) = (&it.channel, format!("{}/bans", it.channel.path()));
         let ban = format!("{bans}/eve");
         it.rule("PUT", &ban, &[]).await;
+        let erasures = it.admin.metric("accord_erasures_pending").await.unwrap();
+        assert_eq!(erasures, 0.0, "a ban leaves no text to erase");
         let view = it.admin.channel_view(&channel.channel).await.unwrap();
         let replicas = view.replicas;
         for node in &replicas[1..] {

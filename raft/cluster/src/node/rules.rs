@@ -114,11 +114,7 @@ impl Node {
         if let (Scope::Channel(server, channel), Change::Ban(is_banned)) = (scope, change)
             && self.check_level(ChangeBan::LEVEL).is_ok()
         {
-            let change = if is_banned {
-                BanChange::Ban
-            } else {
-                BanChange::Lift
-            };
+            let change = BanChange::of(is_banned);
             return self.change_ban(user, (server, channel), change).await;
         }
         let operation = ChangeRule {

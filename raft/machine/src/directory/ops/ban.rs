@@ -24,6 +24,17 @@ pub enum BanChange {
     AllowImport,
 }
 
+impl BanChange {
+    #[must_use]
+    pub fn of(is_banned: bool) -> BanChange {
+        if is_banned {
+            BanChange::Ban
+        } else {
+            BanChange::Lift
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum BanRejection {
     Rule(RuleRejection),

@@ -2,7 +2,7 @@
 
 use bincode::{BorrowDecode, Encode};
 
-use super::{ChangeMember, DirectoryOp, State};
+use super::{BanChange, BanRejection, ChangeBan, ChangeMember, DirectoryOp, State};
 use crate::directory::rules::{self, Change, RuleRejection, Scope};
 use crate::directory::{
     MEMBERS_LEVEL, NAME_BYTES_MAX, Object, RULES_LEVEL, USERNAME_BYTES_MAX, deletion, level,
@@ -40,6 +40,23 @@ impl DirectoryOp for ChangeRule<'_> {
             && deletion::is_deleted(state.rows, object)?
         {
             return Ok(Ok(()));
+        }
+        // A node that has not learned of the level yet must not bypass the waiting copies.
+        if let (Scope::Channel(server, channel), Change::Ban(is_banned)) = (self.scope, self.change)
+            && level(state.rows)? >= ChangeBan::LEVEL
+        {
+            let operation = ChangeBan {
+                user: self.user,
+                channel: (server, channel),
+                change: BanChange::of(is_banned),
+                now_ms: 0,
+            };
+            match operation.apply(state)? {
+                Ok(_) => return Ok(Ok(())),
+                Err(BanRejection::Rule(rejection)) => return Ok(Err(rejection)),
+                // No copy waits for this user, and the sender makes its own.
+                Err(BanRejection::Backlog) => {}
+            }
         }
         if let Scope::Channel(server, channel) = self.scope
             && level(state.rows)? >= MEMBERS_LEVEL

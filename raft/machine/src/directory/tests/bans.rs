@@ -139,6 +139,24 @@ proptest! {
 }
 
 #[test]
+fn the_earlier_command_replaces_a_waiting_change_too() {
+    let mut directory = directory();
+    let lift = ChangeRule {
+        user: "ada",
+        scope: Scope::Channel(CHANNEL.0, CHANNEL.1),
+        change: rules::Change::Ban(false),
+    };
+    directory.ask(&[change("ada", BanChange::Ban, 7), Command::ChangeRule(lift)]);
+    let lifted = BanCopy {
+        number: 7_001,
+        user: "ada".into(),
+        is_banned: false,
+    };
+    assert_eq!(ban_copies::of(directory.rows(), GROUP).unwrap(), [lifted]);
+    assert!(!is_listed(&directory, "ada"));
+}
+
+#[test]
 fn a_full_backlog_refuses_new_users_and_changes_nothing() {
     let mut directory = directory();
     let names: Vec<String> = (0..220).map(|number| format!("{number:01000}")).collect();
