@@ -11,6 +11,7 @@ use std::time::Duration;
 use std::time::Instant;
 
 use accord_jepsen::{ChannelRef, Cluster, ClusterOptions, RaftOptions, wait_until};
+use futures_util::future::join_all;
 
 use crate::copies::copy;
 use crate::rejoin::rejoin;
@@ -24,6 +25,8 @@ const NODES: u64 = 4;
 const PANICS_WITHIN: Duration = Duration::from_secs(150);
 /// The maximum wait for a channel to hibernate. The test continues either way.
 const ASLEEP_WITHIN: Duration = Duration::from_secs(5);
+/// Leaves a channel several attempts to return to the fast path.
+const RESTART_INTERVAL: Duration = Duration::from_secs(20);
 /// The texts that precede the name of a vital task.
 const STARTS: [&str; 4] = [
     "vital::run(",
@@ -34,6 +37,8 @@ const STARTS: [&str; 4] = [
 
 /// This task starts only when the fast path itself switches to full Raft. `exercise` does not cause that reliably.
 const RARE: &str = "takeover";
+/// This task starts only in a channel that is busy on full Raft.
+const RETURN: &str = "return";
 
 #[test]
 fn a_planted_panic_in_any_vital_task_ends_the_node() {
@@ -73,7 +78,8 @@ async fn ends_with_a_panic_in(task: &str) {
     });
     tokio::select! {
         ended = ended => ended.unwrap(),
-        never = exercise(&cluster) => match never {},
+        never = exercise(&cluster), if task != RETURN => match never {},
+        never = restart_under_load(&cluster), if task == RETURN => match never {},
     }
 }
 
@@ -110,6 +116,41 @@ async fn exercise(cluster: &Cluster) -> Infallible {
             }
             drop(cluster.start_node(victim));
         }
+    }
+}
+
+/// Keeps a channel busy while its leader hands over and returns, again and again.
+async fn restart_under_load(cluster: &Cluster) -> Infallible {
+    cluster.wait_all_ready().await.unwrap();
+    let apis = cluster.apis(&cluster.ids());
+    let channel = apis[0].new_channel().await.unwrap();
+    let posting = async {
+        loop {
+            drop(join_all(apis.iter().map(|api| api.post(&channel, "ann", "busy"))).await);
+        }
+    };
+    let restarting = async {
+        loop {
+            if let Ok(leader) = apis[0].leader_of(&channel, SOON).await {
+                drop(cluster.stop(leader, SOON).await);
+                drop(cluster.restart(leader).await);
+            }
+            let exited = wait_until("an exit", RESTART_INTERVAL, || async {
+                let mut statuses = cluster
+                    .ids()
+                    .into_iter()
+                    .map(|node| cluster.exit_status(node));
+                statuses.find_map(|status| status).ok_or_else(String::new)
+            });
+            if exited.await.is_ok() {
+                // A restart would hide the exit.
+                return std::future::pending().await;
+            }
+        }
+    };
+    tokio::select! {
+        never = posting => never,
+        never = restarting => never,
     }
 }
 

@@ -151,12 +151,11 @@ impl Sessions {
     }
 
     /// Processes the parts of a batch in order. Calls `act` with the slot of each command that is next in its
-    /// session, and responds to the other commands itself. `now_ms` is the group's clock.
+    /// session, and responds to the other commands itself.
     pub(super) fn apply_batch<'a, C: BorrowDecode<'a, ()> + SessionCommand>(
         &mut self,
         overlay: &mut Overlay<'_>,
         batch: &Batch<'a>,
-        now_ms: u64,
         mut act: impl FnMut(&mut Overlay<'_>, usize, &C) -> Result<Executed, MachineError>,
     ) -> Result<Applied, MachineError> {
         let mut responses = Vec::with_capacity(batch.slots());
@@ -203,7 +202,7 @@ impl Sessions {
                     // This adds responses only if the part could not be decoded.
                     responses.resize(to, Response::Malformed);
                     if is_new {
-                        results.add(overlay, keys, (header, runs), now_ms);
+                        results.add(overlay, keys, (header, runs));
                     }
                 }
             }
@@ -212,7 +211,6 @@ impl Sessions {
                 slots: from..to,
             });
         }
-        self.delete_expired_results::<C>(overlay, &mut moved, now_ms);
         self.write(overlay, &moved);
         Ok(Applied {
             responses,
@@ -252,21 +250,6 @@ impl Sessions {
         let repeated = (next - part.first).min(part.count.into());
         Sequencing::Due {
             repeated: usize::try_from(repeated).expect("at most the count of a part"),
-        }
-    }
-
-    /// Deletes the results that no later part has confirmed, such as those of a removed node.
-    fn delete_expired_results<C: SessionCommand>(
-        &mut self,
-        overlay: &mut Overlay<'_>,
-        moved: &mut BTreeSet<u64>,
-        now_ms: u64,
-    ) {
-        for (node, session) in &mut self.0 {
-            if session.results.has_expired(now_ms) {
-                session.results.keep_last(overlay, row_keys::<C>(*node), 0);
-                moved.insert(*node);
-            }
         }
     }
 
@@ -328,7 +311,7 @@ mod tests {
         let below = rows.clone();
         let mut overlay = Overlay::new(&below);
         let applied = sessions
-            .apply_batch(&mut overlay, &batch, 0, |_, _, head: &u64| {
+            .apply_batch(&mut overlay, &batch, |_, _, head: &u64| {
                 Ok((expect::head_mismatch(*head), None))
             })
             .unwrap();

@@ -129,28 +129,28 @@ impl ChannelMachine {
         let mut applying = Applying::new(payload, batch.slots(), head.pos());
         let mut keys_added = 0;
         let change_keys_before = head.extension.change_keys.total();
-        let mut applied =
-            self.sessions
-                .apply_batch(overlay, &batch, head.clock_ms, |rows, slot, command| {
-                    keys_added += usize::from(has_key(command));
-                    let seq_before = head.seq;
-                    applying.slot = slot;
-                    let response = command.apply(&mut State {
-                        rows,
-                        head,
-                        agenda,
-                        batch: &mut applying,
-                    })?;
-                    if head.seq == seq_before {
-                        return Ok((response, None));
-                    }
-                    let content = command
-                        .content()
-                        .expect("an operation that advances the head returns its message");
-                    applying.add_message(content.to_message(payload, head.seq, head.clock_ms));
-                    let stored = command.stored_message(&response, head);
-                    Ok((response, stored))
+        let mut applied = self
+            .sessions
+            .apply_batch(overlay, &batch, |rows, slot, command| {
+                keys_added += usize::from(has_key(command));
+                let seq_before = head.seq;
+                applying.slot = slot;
+                let response = command.apply(&mut State {
+                    rows,
+                    head,
+                    agenda,
+                    batch: &mut applying,
                 })?;
+                if head.seq == seq_before {
+                    return Ok((response, None));
+                }
+                let content = command
+                    .content()
+                    .expect("an operation that advances the head returns its message");
+                applying.add_message(content.to_message(payload, head.seq, head.clock_ms));
+                let stored = command.stored_message(&response, head);
+                Ok((response, stored))
+            })?;
         applied.cancelled = std::mem::take(&mut applying.cancelled);
 
         window::delete_expired(overlay, head, keys_added)?;

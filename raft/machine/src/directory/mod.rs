@@ -246,12 +246,11 @@ impl DirectoryMachine {
         };
         let head = &mut self.head;
         head.clock_ms = head.clock_ms.max(batch.timestamp_ms());
-        let applied = self.sessions.apply_batch(
-            overlay,
-            &batch,
-            head.clock_ms,
-            |rows, _, command: &Command<'_>| command.apply(&mut State { rows, head }),
-        )?;
+        let applied =
+            self.sessions
+                .apply_batch(overlay, &batch, |rows, _, command: &Command<'_>| {
+                    command.apply(&mut State { rows, head })
+                })?;
         put(overlay, keys::head(), HEAD_VERSION, head);
         Ok(applied)
     }

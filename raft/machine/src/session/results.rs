@@ -21,8 +21,6 @@ const RUNS_VERSION: u8 = 1;
 /// The maximum size of a part's stored results, so that a row is no larger than a log entry. Larger results are
 /// dropped. Only a full part of failed conditions on one-letter keys comes near this size.
 const ROW_BYTES_MAX: usize = BATCH_BYTES_MAX;
-/// The age at which the results of a silent node are deleted. A node resends a part for less than a minute.
-pub(super) const AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The usual size of one part in a session's row.
 const PART_BYTES_TYPICAL: usize = 24;
 const DAMAGED: MachineError = MachineError::Row("session results");
@@ -50,8 +48,6 @@ pub(super) struct Runs {
 /// The results of a session's last parts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Results {
-    /// The time of the newest part, by the group's clock.
-    stored_ms: u64,
     /// The oldest is first.
     parts: VecDeque<KeptPart>,
 }
@@ -106,10 +102,6 @@ impl Results {
         self.parts.len() <= usize::from(KEPT_PARTS_MAX)
     }
 
-    pub(super) fn has_expired(&self, now_ms: u64) -> bool {
-        !self.is_empty() && now_ms.saturating_sub(self.stored_ms) >= AGE_MS_MAX
-    }
-
     /// Estimates the encoded size.
     pub(super) fn bytes_hint(&self) -> usize {
         self.parts.len() * PART_BYTES_TYPICAL
@@ -141,7 +133,6 @@ impl Results {
         rows: &mut Overlay<'_>,
         keys: RowKeys,
         (part, runs): (PartHeader, Runs),
-        now_ms: u64,
     ) {
         let earlier = match part.first {
             // Any stored results belong to the node's previous session.
@@ -152,12 +143,11 @@ impl Results {
         if let Some(place) = self.store(rows, keys, runs) {
             let first = part.first;
             self.parts.push_back(KeptPart { first, place });
-            self.stored_ms = now_ms;
         }
     }
 
     /// Deletes the results of all but the last `count` parts.
-    pub(super) fn keep_last(&mut self, rows: &mut Overlay<'_>, keys: RowKeys, count: usize) {
+    fn keep_last(&mut self, rows: &mut Overlay<'_>, keys: RowKeys, count: usize) {
         for part in self.parts.drain(..self.parts.len().saturating_sub(count)) {
             if let Place::Row(number) = part.place {
                 rows.delete(Table::State, keys.of(number));

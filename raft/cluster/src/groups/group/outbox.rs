@@ -469,7 +469,6 @@ impl<R> Outbox<R> {
             .flights
             .remove(position)
             .expect("the position is in range");
-        // Only a jump of the cluster's clock by a day can delete awaited results, and no simulation has one.
         #[cfg(feature = "sim")]
         assert!(
             accord_machine::Part::peek(&flight.part).is_ok_and(|part| part.kept_parts == 0)

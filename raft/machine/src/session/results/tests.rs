@@ -127,9 +127,9 @@ fn golden_rows() {
     let mut group = Group::new(Kind::Channel);
     group.send(1, &[post(1), post(2), post(3)]);
     group.send(2, &[post(4), rejected_post(), rejected_post()]);
-    let (progress, stored_ms) = ([3, 1, 6], 5);
+    let progress = [3, 1, 6];
     let (inline, in_row) = ([1, 0, 3, 1, 1, 5], [4, 1, 0]);
-    let session = [&progress[..], &[stored_ms, 2], &inline, &in_row].concat();
+    let session = [&progress[..], &[2], &inline, &in_row].concat();
     assert_eq!(
         group.rows_with(2),
         [(vec![2, 0, 0, 0, 0, 0, 0, 0, 7], session)]
@@ -142,7 +142,7 @@ fn golden_rows() {
     let (id, name) = ([9; 16], "abc");
     let create = directory::Command::CreateServer(CreateServer { id, name });
     group.send(1, &[create]);
-    let session = [&[3, 1, 1, 5, 1][..], &[1, 0, 1, 2, 3], &id, &[0]].concat();
+    let session = [&[3, 1, 1, 1][..], &[1, 0, 1, 2, 3], &id, &[0]].concat();
     assert_eq!(group.rows_with(2)[0].1, session);
 }
 
@@ -156,7 +156,7 @@ fn a_part_that_keeps_no_results_has_the_released_rows_and_responses() {
 }
 
 #[test]
-fn a_later_part_a_new_session_and_a_day_of_silence_each_delete_results() {
+fn a_later_part_or_a_new_session_deletes_results_but_time_does_not() {
     let mixed = [post(1), rejected_post()];
     let mut group = Group::new(Kind::Channel);
     let (confirmed, _) = group.send(1, &mixed);
@@ -171,13 +171,9 @@ fn a_later_part_a_new_session_and_a_day_of_silence_each_delete_results() {
     assert_eq!(group.rows_with(CHANNEL_TAG).len(), 1);
 
     (group.session.node, group.next) = (8, 1);
-    group.now_ms += AGE_MS_MAX - 1;
+    group.now_ms += 1_000 * 86_400_000;
     group.send(1, &[post(4)]);
     assert_eq!(group.apply(&part), responses);
-    group.now_ms += 1;
-    group.send(1, &[post(5)]);
-    assert_eq!(group.apply(&part), vec![Response::Repeated; 2]);
-    assert_eq!(group.rows_with(CHANNEL_TAG), []);
 }
 
 #[test]
