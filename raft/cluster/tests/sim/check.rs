@@ -79,6 +79,8 @@ struct Log {
     unsafe_below: u64,
     /// The longest committed log whose membership was recorded, in a run that does not compare logs.
     membership_at: u64,
+    /// The committed voters, and those that a leader has proposed after them without a joint configuration.
+    direct_change: Option<(Vec<NodeId>, Vec<NodeId>)>,
 }
 
 /// What is known of one replica.
@@ -465,6 +467,9 @@ impl Checker {
                 self.record_membership(probe);
             }
         }
+        for (_, probe) in probes.iter().filter(|(_, probe)| probe.leads().is_some()) {
+            self.record_direct_change(probe);
+        }
         for (node, disk) in disks {
             self.check_disk(*node, disk);
         }
@@ -597,6 +602,23 @@ impl Checker {
         }
     }
 
+    /// openraft omits the joint configuration if every old majority intersects every new one. The new voters then
+    /// commit from the moment that the leader appends the change, also the entries before it.
+    fn record_direct_change(&mut self, leader: &Probe) {
+        let (group, proposed) = (leader.group(), leader.membership());
+        let Some(committed) = self.memberships.get(&group) else {
+            return;
+        };
+        let (old, new) = (committed.voters(), proposed.voters());
+        if old == new || committed.voter_sets().len() > 1 || proposed.voter_sets().len() > 1 {
+            return;
+        }
+        let all: BTreeSet<&NodeId> = old.iter().chain(new).collect();
+        if (old.len() / 2 + 1) + (new.len() / 2 + 1) > all.len() {
+            self.logs.entry(group).or_default().direct_change = Some((old.to_vec(), new.to_vec()));
+        }
+    }
+
     /// What a loss of power would leave on this disk.
     fn check_disk(&mut self, node: NodeId, disk: &Disk) {
         let version = Some(disk.version());
@@ -678,13 +700,16 @@ impl Checker {
                 // How a channel begins is written in the directory.
                 continue;
             }
-            let durable = replicas.iter().filter(|node| {
-                let state = self.nodes.get(node);
+            let holds = |node: &&NodeId| {
+                let state = self.nodes.get(*node);
                 let replica = state.and_then(|state| state.replicas.get(group));
                 replica.is_some_and(|replica| replica.durable >= length)
+            };
+            let count = replicas.iter().filter(holds).count();
+            let has_new_majority = log.direct_change.as_ref().is_some_and(|(old, new)| {
+                replicas.iter().eq(old) && new.iter().filter(holds).count() > new.len() / 2
             });
-            let count = durable.count();
-            if count <= replicas.len() / 2 {
+            if count <= replicas.len() / 2 && !has_new_majority {
                 missing.push(format!(
                     "entry {} of group {group} is committed and durable on {count} of {replicas:?} only",
                     length - 1

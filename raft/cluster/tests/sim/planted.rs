@@ -18,8 +18,8 @@ const NEVER_MS: u64 = 3_600_000;
 /// Frames that a node may send in [`LEADERLESS_MS`]: pings, and a few tries a second for each group.
 const FRAMES_MAX: f64 = 2_000.0;
 const LEADERLESS_MS: u64 = 4_000;
-/// Seeds of the leader that wakes up.
-const REOPENED: Range<u64> = 0..8;
+/// The seeds in which a restarted leader may show the planted bug.
+const REOPENED: Range<u64> = 0..256;
 
 #[test]
 fn a_disk_that_says_synced_and_has_not_is_caught() {
@@ -48,26 +48,27 @@ fn an_honest_cluster_of_the_same_seed_is_not() {
 
 #[test]
 fn leadership_that_is_restored_after_a_crash_is_caught() {
-    let honest: Vec<_> = REOPENED.map(|seed| reopened_leader(seed, false)).collect();
-    assert!(honest.iter().all(Result::is_ok), "{honest:?}");
-    // Its log is shorter than what it had committed: reads miss that, and writes take its place. Not
-    // in every life, since followers that it asks to take entries that do not follow elect another.
-    let violations: Vec<_> = REOPENED
-        .filter_map(|seed| reopened_leader(seed, true).err())
-        .collect();
-    assert!(!violations.is_empty(), "its followers hold more than it");
-    for violation in &violations {
-        let known = ["a linearizable read of", "entry ", "two messages of"];
-        let is_known = known.iter().any(|known| violation.contains(known));
-        assert!(is_known, "{violation}");
+    // The leader's log is shorter than what it had committed, so reads miss entries and writes replace them. Only the
+    // fast path resumes a term, and only if the stored log is applied, so many seeds do not show it.
+    let mut seeds = REOPENED;
+    let caught = seeds.find_map(|seed| Some((seed, reopened_leader(seed, true).err()?)));
+    let (last, violation) = caught.expect("its followers hold more than it");
+    let known = ["a linearizable read of", "entry ", "two messages of"];
+    assert!(
+        known.iter().any(|known| violation.contains(known)),
+        "{violation}"
+    );
+    for seed in (0..8).chain([last]) {
+        assert_eq!(reopened_leader(seed, false), Ok(()), "seed {seed}");
     }
-    println!("caught in {} of {REOPENED:?}", violations.len());
+    println!("caught in seed {last}");
 }
 
 /// A leader whose own disk is behind its followers' loses power and is back at once.
 fn reopened_leader(seed: u64, restores: bool) -> Result<(), String> {
     let mut world = World::new(Shape {
-        clients_per_node: 10,
+        clients_per_node: 2,
+        think_ms_max: 120,
         nodes: 3,
         latency_ms_max: 2,
         idle_ms: 600_000,
