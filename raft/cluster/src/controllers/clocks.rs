@@ -155,17 +155,18 @@ impl Monitor {
     /// Updates the agreed time. `is_complete` means that no request is in flight.
     fn judge(&mut self, own: i64, is_complete: bool) {
         let offsets = self.survey.offsets(self.judge.agreed());
-        let agreed = self.judge.judge(own, &offsets, clock::monotonic_us());
+        let expected = self.judge.judge(own, &offsets, clock::monotonic_us());
         let readings = self.survey.readings();
         let others = readings.map(|(node, it)| (node, it.offset_us())).collect();
         let mut known = lock(&self.ctx.clocks.known);
-        (known.agreed, known.others) = (agreed, others);
+        (known.agreed, known.expected) = (self.judge.agreed(), expected);
+        known.others = others;
         drop(known);
         // Nodes that start together need some time to connect. And until all peers have responded, a clock
         // may seem wrong only because the other clocks were set at the same time.
         let is_early = !self.is_decided() && self.began.elapsed() < POLL_INTERVAL;
         if is_complete && !is_early {
-            self.compare(own, agreed.unwrap_or(own));
+            self.compare(own, expected.unwrap_or(own));
         }
     }
 

@@ -18,10 +18,10 @@ pub(crate) const OTHERS_MIN: usize = 2;
 /// The time after which a node that reaches no peer accepts a jump of its own clock as intentional.
 const TRUST_JUMP_AFTER_US: i64 = 60_000_000;
 
-/// Returns the offset to use: this node's own, unless it is too far from the agreed offset.
-pub(super) fn effective_offset(own: i64, agreed: Option<i64>) -> i64 {
-    agreed
-        .filter(|agreed| own.abs_diff(*agreed) > SKEW_MAX_US)
+/// Returns the offset to use: this node's own, unless it is too far from the expected offset.
+pub(super) fn effective_offset(own: i64, expected: Option<i64>) -> i64 {
+    expected
+        .filter(|expected| own.abs_diff(*expected) > SKEW_MAX_US)
         .unwrap_or(own)
 }
 
@@ -38,7 +38,10 @@ pub(crate) struct OffsetTracker {
     /// The cluster has only this node.
     is_alone: bool,
     agreed: Option<i64>,
-    /// The time since which this node's clock has disagreed with the agreed offset while no peer was
+    /// This node's own offset, when it last trusted its clock without a peer. It reveals a jump, but it has
+    /// no weight against the peers' clocks.
+    own_before: Option<i64>,
+    /// The time since which this node's clock has disagreed with the expected offset while no peer was
     /// reachable.
     jumped_at_us: Option<i64>,
 }
@@ -48,6 +51,7 @@ impl OffsetTracker {
         OffsetTracker {
             is_alone,
             agreed: None,
+            own_before: None,
             jumped_at_us: None,
         }
     }
@@ -62,12 +66,18 @@ impl OffsetTracker {
         self.agreed
     }
 
-    /// Updates and returns the agreed offset. `others` holds the peers' offsets, and `now_us` is monotonic
-    /// time.
+    /// Returns the offset that this node's clock is checked against: the agreed one, or else its own earlier one.
+    pub(crate) fn expected(&self) -> Option<i64> {
+        self.agreed.or(self.own_before)
+    }
+
+    /// Updates the agreed offset, and returns the expected one. `others` holds the peers' offsets, and
+    /// `now_us` is monotonic time.
     pub(crate) fn judge(&mut self, own: i64, others: &[i64], now_us: i64) -> Option<i64> {
         if others.is_empty() && self.trusts_own_clock(own, now_us) {
             // In a cluster, there is no agreed time until a peer's clock has been read.
             self.agreed = self.is_alone.then_some(own);
+            self.own_before = Some(own);
         }
         if !others.is_empty() {
             let missing = OTHERS_MIN.saturating_sub(others.len());
@@ -77,15 +87,15 @@ impl OffsetTracker {
             // step by step.
             self.agreed = Some(median(own, others.iter().copied().chain(remembered)));
         }
-        self.agreed
+        self.expected()
     }
 
     /// Whether a node that reaches no peer trusts its own clock. After a jump, it does so only after a delay.
     fn trusts_own_clock(&mut self, own: i64, now_us: i64) -> bool {
-        let is_set = |agreed: i64| own.abs_diff(agreed) > SKEW_MAX_US;
-        if !self.agreed.is_some_and(is_set) {
+        let is_set = |expected: i64| own.abs_diff(expected) > SKEW_MAX_US;
+        if !self.expected().is_some_and(is_set) {
             self.jumped_at_us = None;
-            return self.is_alone;
+            return self.is_alone || self.agreed.is_none();
         }
         let since_us = *self.jumped_at_us.get_or_insert(now_us);
         now_us.saturating_sub(since_us) >= TRUST_JUMP_AFTER_US
@@ -204,6 +214,18 @@ mod tests {
         let mut judge = OffsetTracker::new(false);
         assert_eq!(effective_offset(DAY, judge.judge(DAY, &[], 0)), DAY);
         assert_eq!(effective_offset(DAY, judge.judge(DAY, &[0], SECOND)), 0);
+    }
+
+    #[test]
+    fn a_node_that_has_read_no_other_clock_notices_a_jump_of_its_own() {
+        let mut judge = OffsetTracker::new(false);
+        judge.judge(0, &[], 0);
+        for jump in [DAY, -DAY] {
+            assert_eq!(effective_offset(jump, judge.judge(jump, &[], SECOND)), 0);
+        }
+        let expected = judge.judge(DAY, &[], SECOND + TRUST_JUMP_AFTER_US);
+        assert_eq!(effective_offset(DAY, expected), DAY);
+        assert_eq!(judge.agreed(), None, "no peer has confirmed this time");
     }
 
     #[test]

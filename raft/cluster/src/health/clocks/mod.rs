@@ -40,6 +40,8 @@ pub(crate) struct Clocks {
 pub(crate) struct ClockState {
     /// The offset of the median clock.
     pub(crate) agreed: Option<i64>,
+    /// The offset that this node's clock is checked against. It is known before any peer's clock is.
+    pub(crate) expected: Option<i64>,
     /// Each peer's clock minus this node's monotonic clock, in microseconds.
     pub(crate) others: BTreeMap<NodeId, i64>,
     /// The accuracy of each node's clock, including this node's.
@@ -102,7 +104,7 @@ impl Clocks {
     fn correction_us(&self, wall_us: i64) -> i64 {
         let own = offset_us(wall_us);
         let known = lock(&self.known);
-        let correction_us = effective_offset(own, known.agreed).saturating_sub(own);
+        let correction_us = effective_offset(own, known.expected).saturating_sub(own);
         if correction_us != 0 && known.accuracy(self.node) != Accuracy::Wrong {
             self.jumped.notify_one();
         }
