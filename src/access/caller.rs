@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_raft::Share;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
 use accord_raft::machine::directory::SetDisplayName;
 use accord_raft::names::Username;
@@ -135,6 +136,20 @@ impl Caller {
         counted
             .map(Some)
             .map_err(|most| Refusal::ConnectionLimit("user", most))
+    }
+
+    /// Returns the share that the caller's work in a scope is charged to. A backend uses that of the user for whom it
+    /// acts. An anonymous caller could name any user, so its address counts.
+    pub fn share(&self, scope: Scope) -> Share {
+        let server = match &scope {
+            Scope::All => Share::of_server(None),
+            Scope::Server(server) | Scope::Channel(server, _) => Share::of_server(Some(server)),
+        };
+        match self.name() {
+            Some(own) if self.user().is_some() => server.with_user(own.as_str()),
+            Some(own) => server.with_user(self.acting_as.as_ref().unwrap_or(own).as_str()),
+            None => server.with_user(self.address),
+        }
     }
 
     /// Returns the authenticated name, if any.

@@ -3,11 +3,14 @@
 //! A partitioned node does not learn that a member was removed. So it serves private channels only while its last
 //! linearizable read of the directory began less than [`STALE_AFTER`] ago.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use accord_raft::Consistency;
 use accord_raft::Node;
 use accord_raft::ReadError;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio::time::timeout;
@@ -15,8 +18,6 @@ use tokio::time::timeout_at;
 
 /// This limit is part of the protocol.
 const STALE_AFTER: Duration = Duration::from_secs(5);
-/// The timeout of a periodic read. It leaves time for another attempt after a failover.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Contact {
     /// The start of the last successful read, or `None` before the first since startup.
@@ -54,11 +55,20 @@ impl Contact {
         while self.catch_up(node).await.is_err() {
             tokio::time::sleep_until(node.next_beat()).await;
         }
+        // A slow read still confirms the time at which it began, so it neither gives way to the next one nor delays it.
+        // The timeout limits their number.
+        let mut reads = FuturesUnordered::new();
+        let mut beat = pin!(tokio::time::sleep_until(node.next_beat()));
         loop {
-            tokio::time::sleep_until(node.next_beat()).await;
-            if node.has_private_channels() == Ok(true) {
+            tokio::select! {
+                () = &mut beat => {
+                    beat.as_mut().reset(node.next_beat());
+                    if node.has_private_channels() == Ok(true) {
+                        reads.push(timeout(STALE_AFTER, self.catch_up(node)));
+                    }
+                }
                 // A failure shows as a contact that is no longer current.
-                let _ = timeout(READ_TIMEOUT, self.catch_up(node)).await;
+                Some(_) = reads.next() => {}
             }
         }
     }

@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use accord_raft::Share;
 use accord_raft::Visibility;
 use accord_raft::names::Username;
 use tokio::sync::watch;
@@ -16,6 +17,7 @@ use super::audit::Event;
 use super::caller::Caller;
 use super::rates::ConnectionGuard;
 use super::rates::LimitedAction;
+use super::rights::Id;
 use super::rights::Scope;
 use super::token::TokenError;
 use crate::config::rights::Right;
@@ -123,6 +125,11 @@ impl Permit {
 
     pub fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// Returns the share that the connection's work in a server is charged to.
+    pub fn share(&self, server: Id) -> Share {
+        self.caller.share(Scope::Server(server))
     }
 
     pub fn scope(&self) -> Scope {

@@ -150,6 +150,7 @@ impl JobTask {
 
     fn origin(&self, channel: &Channel) -> JobOrigin {
         JobOrigin {
+            server: Uuid::from_bytes(channel.server),
             channel: Uuid::from_bytes(channel.id),
             user: Arc::clone(&self.user),
             agent: self.agent,

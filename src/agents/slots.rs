@@ -1,22 +1,26 @@
 //! A fair scheduler for agent jobs. No I/O, no tasks.
 //!
-//! Each agent has its own queue, so an unresponsive agent does not block other agents. A queue is round-robin
-//! over channels and, within a channel, over users. A channel gets at most half of an agent's slots, so it
-//! cannot block other channels, and a user who sends twenty commands does not block the next user.
+//! Each agent has its own queue, so an unresponsive agent does not block other agents. A job passes two stages. Its
+//! channel *offers* it when the channel and the user are below their limits, and its users take turns at that. The
+//! agent's [`Ledger`] then shares the slots between servers and users.
 //!
 //! Invariants:
 //! - An agent runs at most `concurrency` attempts.
 //! - A channel uses at most half of them, rounded up, and at most [`ATTEMPTS_PER_CHANNEL_MAX`].
 //! - If a channel has several slots, one user gets at most all but one of them.
-//! - At most [`ATTEMPTS_MAX`] attempts on the node call external services. Other agents are exempt from this
+//! - The attempts on the node that call external services share [`ATTEMPTS_MAX`]. Other agents are exempt from this
 //!   limit.
-//! - At most [`WAITING_MAX`] jobs are queued per agent.
+//! - The queued jobs of an agent share [`WAITING_MAX`].
 //! - A job has at most one running attempt and one queued attempt.
 
 use std::collections::HashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use accord_raft::Ledger;
+use accord_raft::Share;
+use accord_raft::Ticket;
+use accord_raft::capacity_for_one_user;
 use uuid::Uuid;
 
 /// The maximum number of concurrent attempts on a node that call an external service. Each holds a connection
@@ -24,25 +28,27 @@ use uuid::Uuid;
 const ATTEMPTS_MAX: usize = 256;
 /// The maximum number of concurrent attempts per agent and channel.
 const ATTEMPTS_PER_CHANNEL_MAX: usize = 8;
-/// The maximum number of queued jobs per agent, equal to the job limit of 16 channels. Further jobs are
-/// rejected, and the store offers them again later.
+/// The number of jobs that one user can queue for an agent, equal to the job limit of 16 channels. Other users and
+/// servers have a quarter as many places again. Further jobs are rejected, and the store offers them again later.
 pub const WAITING_MAX: usize = 4_096;
 
 /// The queued and running jobs of all agents. `J` is the caller's payload for a job.
 #[derive(Debug)]
 pub struct Slots<J> {
-    queues: Vec<Queue<J>>,
+    queues: Vec<Queue>,
     /// The queue to check first. It rotates, so that no agent is starved.
     turn: usize,
     running: HashMap<Uuid, Running<J>>,
-    running_outward: usize,
+    /// The running attempts that call external services.
+    outward: Ledger<()>,
     /// The queued jobs of all agents.
-    waiting: HashMap<Uuid, JobOrigin>,
+    waiting: HashMap<Uuid, Waiting<J>>,
 }
 
-/// The channel, user and agent under which a job is scheduled.
+/// The server, channel, user and agent under which a job is scheduled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobOrigin {
+    pub server: Uuid,
     pub channel: Uuid,
     /// The author of the command.
     pub user: Arc<str>,
@@ -52,33 +58,35 @@ pub struct JobOrigin {
 
 /// The limits and queued jobs of one agent.
 #[derive(Debug)]
-struct Queue<J> {
-    /// The maximum number of concurrent attempts.
-    concurrency: usize,
+struct Queue {
+    /// The running attempts, and the jobs that channels have offered.
+    slots: Ledger<Uuid>,
+    /// The places of all queued jobs.
+    places: Ledger<()>,
     /// Whether the agent calls an external service.
     is_external: bool,
-    running: usize,
-    /// The number of running attempts, by channel and user.
-    running_in: HashMap<Uuid, HashMap<Arc<str>, usize>>,
-    /// The users with queued jobs, by channel, in round-robin order.
-    waiting: HashMap<Uuid, VecDeque<UserQueue<J>>>,
-    /// The channels with queued jobs, in round-robin order.
-    turns: VecDeque<Uuid>,
-    waiting_count: usize,
+    channels: HashMap<Uuid, ChannelJobs>,
+    /// The channels that may have more jobs to offer.
+    changed: Vec<Uuid>,
 }
 
-/// One user's queued jobs in a channel. The queue is never empty.
-#[derive(Debug)]
-struct UserQueue<J> {
-    name: Arc<str>,
-    jobs: VecDeque<Waiting<J>>,
+/// One agent's jobs in one channel.
+#[derive(Debug, Default)]
+struct ChannelJobs {
+    /// The author of each job that is offered or running.
+    active: Vec<Arc<str>>,
+    /// The other jobs by user, in round-robin order. No user's queue is empty.
+    backlog: VecDeque<(Arc<str>, VecDeque<Uuid>)>,
+    is_changed: bool,
 }
 
 #[derive(Debug)]
 struct Waiting<J> {
-    job: Uuid,
+    origin: JobOrigin,
     attempt: u32,
     kept: J,
+    /// Set once the channel has offered the job.
+    ticket: Option<Ticket>,
 }
 
 #[derive(Debug)]
@@ -90,30 +98,34 @@ struct Running<J> {
     then: Option<(u32, J)>,
 }
 
+impl JobOrigin {
+    fn share(&self) -> Share {
+        Share::of_server(Some(self.server.as_bytes())).with_user(&*self.user)
+    }
+}
+
 impl<J> Slots<J> {
     /// Creates a scheduler. Each item gives an agent's concurrency limit and whether it calls an external
     /// service.
     pub fn new(agents: impl IntoIterator<Item = (usize, bool)>) -> Slots<J> {
         let queues = agents.into_iter().map(|(concurrency, is_external)| Queue {
-            concurrency,
+            slots: Ledger::new(concurrency),
+            places: Ledger::new(capacity_for_one_user(WAITING_MAX)),
             is_external,
-            running: 0,
-            running_in: HashMap::new(),
-            waiting: HashMap::new(),
-            turns: VecDeque::new(),
-            waiting_count: 0,
+            channels: HashMap::new(),
+            changed: Vec::new(),
         });
         Slots {
             queues: queues.collect(),
             turn: 0,
             running: HashMap::new(),
-            running_outward: 0,
+            outward: Ledger::new(ATTEMPTS_MAX),
             waiting: HashMap::new(),
         }
     }
 
     /// Enqueues an attempt, unless it is already running. If an earlier attempt of the job is running, the
-    /// new one is enqueued when that one ends. Returns false if the queue is full.
+    /// new one is enqueued when that one ends. Returns false if the job's share of the queue is full.
     pub fn due(&mut self, job: Uuid, origin: JobOrigin, attempt: u32, kept: J) -> bool {
         if let Some(running) = self.running.get_mut(&job) {
             if attempt > running.attempt {
@@ -121,49 +133,51 @@ impl<J> Slots<J> {
             }
             return true;
         }
-        let waiting = Waiting { job, attempt, kept };
-        let queue = &mut self.queues[origin.agent];
-        if self.waiting.contains_key(&job) {
+        if let Some(waiting) = self.waiting.get_mut(&job) {
             // The attempt number or the payload may have changed.
-            queue.replace(&origin, waiting);
+            (waiting.attempt, waiting.kept) = (attempt, kept);
             return true;
         }
-        if queue.waiting_count >= WAITING_MAX {
+        let queue = &mut self.queues[origin.agent];
+        if !queue.places.allows(origin.share(), 0, 1) {
             return false;
         }
-        queue.push(&origin, waiting);
-        self.waiting.insert(job, origin);
+        queue.places.resize(origin.share(), 0, 1);
+        queue.change(origin.channel).push(&origin.user, job);
+        let waiting = Waiting {
+            origin,
+            attempt,
+            kept,
+            ticket: None,
+        };
+        self.waiting.insert(job, waiting);
         true
     }
 
-    /// Dequeues a runnable job and marks it as running. Picks the agent, channel and user in round-robin
-    /// order, then takes that user's oldest job.
+    /// Dequeues a runnable job and marks it as running. Picks the agent in round-robin order, and then the server and
+    /// the user that hold the fewest of its slots.
     pub fn next(&mut self) -> Option<(Uuid, J)> {
         let count = self.queues.len();
-        let outward_may = self.running_outward < ATTEMPTS_MAX;
-        for step in 0..count {
-            let agent = (self.turn + step) % count;
+        for agent in (0..count).map(|step| (self.turn + step) % count) {
             let queue = &mut self.queues[agent];
-            if queue.is_external && !outward_may {
+            queue.offer(&mut self.waiting);
+            let Some(share) = queue.slots.next_share() else {
+                continue;
+            };
+            if queue.is_external && !self.outward.allows(share, 0, 1) {
                 continue;
             }
-            if let Some((channel, user, waiting)) = queue.next() {
-                self.turn = agent + 1;
-                self.running_outward += usize::from(queue.is_external);
-                let Waiting { job, attempt, kept } = waiting;
-                self.waiting.remove(&job);
-                let running = Running {
-                    origin: JobOrigin {
-                        channel,
-                        user,
-                        agent,
-                    },
-                    attempt,
-                    then: None,
-                };
-                self.running.insert(job, running);
-                return Some((job, kept));
-            }
+            let (job, waiting) = self.waiting.remove_entry(&queue.slots.grant()?)?;
+            queue.places.resize(share, 1, 0);
+            self.outward.resize(share, 0, queue.is_external.into());
+            let running = Running {
+                origin: waiting.origin,
+                attempt: waiting.attempt,
+                then: None,
+            };
+            self.running.insert(job, running);
+            self.turn = agent + 1;
+            return Some((job, waiting.kept));
         }
         None
     }
@@ -174,9 +188,10 @@ impl<J> Slots<J> {
             return;
         };
         let Running { origin, then, .. } = running;
-        let queue = &mut self.queues[origin.agent];
-        queue.ended(&origin);
-        self.running_outward -= usize::from(queue.is_external);
+        let (queue, share) = (&mut self.queues[origin.agent], origin.share());
+        queue.slots.resize(share, 1, 0);
+        queue.change(origin.channel).deactivate(&origin.user);
+        self.outward.resize(share, queue.is_external.into(), 0);
         if let Some((attempt, kept)) = then {
             self.due(job, origin, attempt, kept);
         }
@@ -187,14 +202,23 @@ impl<J> Slots<J> {
         if let Some(running) = self.running.get_mut(&job) {
             (running.attempt, running.then) = (0, None);
         }
-        if let Some(origin) = self.waiting.remove(&job) {
-            self.queues[origin.agent].remove(&origin, job);
+        let Some(Waiting { origin, ticket, .. }) = self.waiting.remove(&job) else {
+            return;
+        };
+        let queue = &mut self.queues[origin.agent];
+        queue.places.resize(origin.share(), 1, 0);
+        match ticket {
+            Some(ticket) => {
+                queue.slots.cancel(ticket);
+                queue.change(origin.channel).deactivate(&origin.user);
+            }
+            None => queue.change(origin.channel).remove(job),
         }
     }
 
     /// Returns the number of running attempts of an agent.
     pub fn running_of(&self, agent: usize) -> usize {
-        self.queues.get(agent).map_or(0, |queue| queue.running)
+        self.queues.get(agent).map_or(0, |it| it.slots.taken())
     }
 
     /// Returns the number of queued jobs.
@@ -203,101 +227,75 @@ impl<J> Slots<J> {
     }
 }
 
-impl<J> Queue<J> {
-    fn push(&mut self, origin: &JobOrigin, waiting: Waiting<J>) {
-        let users = self.waiting.entry(origin.channel).or_default();
-        if users.is_empty() {
-            self.turns.push_back(origin.channel);
+impl Queue {
+    /// Returns a channel's jobs, and notes that it may have more to offer afterwards.
+    fn change(&mut self, channel: Uuid) -> &mut ChannelJobs {
+        let jobs = self.channels.entry(channel).or_default();
+        if !std::mem::replace(&mut jobs.is_changed, true) {
+            self.changed.push(channel);
         }
-        self.waiting_count += 1;
-        match users.iter_mut().find(|user| user.name == origin.user) {
-            Some(user) => user.jobs.push_back(waiting),
-            None => users.push_back(UserQueue {
-                name: Arc::clone(&origin.user),
-                jobs: VecDeque::from([waiting]),
-            }),
+        jobs
+    }
+
+    /// Lets the changed channels offer jobs up to their limits, and forgets those that have none left.
+    fn offer<J>(&mut self, waiting: &mut HashMap<Uuid, Waiting<J>>) {
+        // Reserve half of the slots for other channels, unless there is only one slot.
+        let active_max = (self.slots.capacity().div_ceil(2)).min(ATTEMPTS_PER_CHANNEL_MAX);
+        for channel in self.changed.drain(..) {
+            let Some(jobs) = self.channels.get_mut(&channel) else {
+                continue;
+            };
+            jobs.is_changed = false;
+            while let Some(job) = jobs.activate(active_max) {
+                if let Some(waiting) = waiting.get_mut(&job) {
+                    waiting.ticket = Some(self.slots.enqueue(waiting.origin.share(), 1, job));
+                }
+            }
+            if jobs.active.is_empty() {
+                self.channels.remove(&channel);
+            }
+        }
+    }
+}
+
+impl ChannelJobs {
+    fn push(&mut self, user: &Arc<str>, job: Uuid) {
+        match self.backlog.iter_mut().find(|(name, _)| name == user) {
+            Some((_, jobs)) => jobs.push_back(job),
+            None => self.backlog.push_back((Arc::clone(user), [job].into())),
         }
     }
 
-    fn replace(&mut self, origin: &JobOrigin, waiting: Waiting<J>) {
-        let users = self.waiting.get_mut(&origin.channel).into_iter().flatten();
-        let mut jobs = users.flat_map(|user| &mut user.jobs);
-        if let Some(known) = jobs.find(|known| known.job == waiting.job) {
-            *known = waiting;
-        }
-    }
-
-    /// Dequeues the next runnable job, and moves its channel and user to the back of their queues.
-    fn next(&mut self) -> Option<(Uuid, Arc<str>, Waiting<J>)> {
-        if self.running >= self.concurrency {
+    /// Takes the oldest job of the next user who is below the limit, and moves that user to the back.
+    fn activate(&mut self, active_max: usize) -> Option<Uuid> {
+        if self.active.len() >= active_max {
             return None;
         }
-        // Channels and users at their limit are skipped but keep their position. Each has a running attempt,
-        // so the agent's concurrency bounds the number skipped.
-        let (turn, at) = self.turns.iter().enumerate().find_map(|(turn, channel)| {
-            let users = self.waiting.get(channel)?;
-            let may = |user: &UserQueue<J>| self.may_run(channel, &user.name);
-            Some((turn, users.iter().position(may)?))
-        })?;
-        let channel = self.turns.remove(turn)?;
-        let users = self.waiting.get_mut(&channel)?;
-        let mut user = users.remove(at)?;
-        let waiting = user.jobs.pop_front()?;
-        let name = Arc::clone(&user.name);
-        if !user.jobs.is_empty() {
-            users.push_back(user);
-        }
-        match users.is_empty() {
-            true => drop(self.waiting.remove(&channel)),
-            false => self.turns.push_back(channel),
-        }
-        self.waiting_count -= 1;
-        self.running += 1;
-        let running = self.running_in.entry(channel).or_default();
-        *running.entry(Arc::clone(&name)).or_insert(0) += 1;
-        Some((channel, name, waiting))
-    }
-
-    /// Returns true if both the channel and the user are below their limits.
-    fn may_run(&self, channel: &Uuid, user: &str) -> bool {
-        // Reserve half of the slots for other channels, unless there is only one slot.
-        let of_channel = self.concurrency.div_ceil(2).min(ATTEMPTS_PER_CHANNEL_MAX);
         // Reserve one of the channel's slots for other users.
-        let of_person = of_channel.saturating_sub(1).max(1);
-        self.running_in.get(channel).is_none_or(|running| {
-            running.values().sum::<usize>() < of_channel
-                && running.get(user).is_none_or(|count| *count < of_person)
-        })
+        let of_user_max = active_max.saturating_sub(1).max(1);
+        let count = |user| self.active.iter().filter(|name| *name == user).count();
+        let mut users = self.backlog.iter();
+        let place = users.position(|(user, _)| count(user) < of_user_max)?;
+        let (user, mut jobs) = self.backlog.remove(place)?;
+        let job = jobs.pop_front();
+        self.active.push(Arc::clone(&user));
+        if !jobs.is_empty() {
+            self.backlog.push_back((user, jobs));
+        }
+        job
     }
 
-    fn ended(&mut self, origin: &JobOrigin) {
-        self.running -= 1;
-        let Some(running) = self.running_in.get_mut(&origin.channel) else {
-            return;
-        };
-        if let Some(count) = running.get_mut(&origin.user) {
-            *count -= 1;
-        }
-        running.retain(|_, count| *count > 0);
-        if running.is_empty() {
-            self.running_in.remove(&origin.channel);
+    fn deactivate(&mut self, user: &str) {
+        if let Some(place) = self.active.iter().position(|name| **name == *user) {
+            self.active.swap_remove(place);
         }
     }
 
-    fn remove(&mut self, origin: &JobOrigin, job: Uuid) {
-        let Some(users) = self.waiting.get_mut(&origin.channel) else {
-            return;
-        };
-        for user in users.iter_mut() {
-            let before = user.jobs.len();
-            user.jobs.retain(|known| known.job != job);
-            self.waiting_count -= before - user.jobs.len();
-        }
-        users.retain(|user| !user.jobs.is_empty());
-        if users.is_empty() {
-            self.waiting.remove(&origin.channel);
-            self.turns.retain(|turn| *turn != origin.channel);
-        }
+    fn remove(&mut self, job: Uuid) {
+        self.backlog.retain_mut(|(_, jobs)| {
+            jobs.retain(|known| *known != job);
+            !jobs.is_empty()
+        });
     }
 }
 
@@ -317,6 +315,7 @@ mod tests {
 
     fn asked_by(user: &str, channel: usize, agent: usize) -> JobOrigin {
         JobOrigin {
+            server: id(1),
             channel: id(channel),
             user: user.into(),
             agent,
@@ -390,6 +389,26 @@ mod tests {
             assert_eq!(started(&mut slots), expected);
             slots.ended(id(0));
             assert_eq!(started(&mut slots), [id(next)]);
+        }
+    }
+
+    #[test]
+    fn one_user_in_many_channels_delays_no_other_server() {
+        let of_server = |server| JobOrigin {
+            server: id(server),
+            ..origin(10_000 + server, 0)
+        };
+        for (concurrency, running) in [(8, 7), (1, 1)] {
+            let mut slots = Slots::new([(concurrency, true)]);
+            for job in 0..WAITING_MAX {
+                assert!(slots.due(id(job), origin(job, 0), 1, ()));
+            }
+            assert_eq!(started(&mut slots).len(), running);
+            assert!(slots.due(id(10_002), of_server(2), 1, ()));
+            if running == concurrency {
+                slots.ended(id(0));
+            }
+            assert_eq!(started(&mut slots), [id(10_002)]);
         }
     }
 
@@ -516,14 +535,8 @@ mod tests {
                         prop_assert!(of_ann.count() < most.max(2));
                     }
                 }
-                let waiting: usize = slots.queues.iter().map(|queue| queue.waiting_count).sum();
+                let waiting: usize = slots.queues.iter().map(|queue| queue.places.taken()).sum();
                 prop_assert_eq!(slots.waiting(), waiting);
-                for queue in &slots.queues {
-                    prop_assert_eq!(queue.turns.len(), queue.waiting.len());
-                    let users = queue.waiting.values().flatten();
-                    let jobs: usize = users.map(|user| user.jobs.len()).sum();
-                    prop_assert_eq!(jobs, queue.waiting_count);
-                }
             }
             // Nobody is left behind: all that wait run in the end.
             for job in running.into_keys() {
@@ -532,7 +545,8 @@ mod tests {
             while let Some((job, _)) = slots.next() {
                 slots.ended(job);
             }
-            prop_assert_eq!(slots.waiting(), 0);
+            prop_assert_eq!((slots.waiting(), slots.outward.taken()), (0, 0));
+            prop_assert!(slots.queues.iter().all(|queue| queue.channels.is_empty()));
         }
 
         /// What one agent is asked and how slow it is does not change what another one does.

@@ -1,6 +1,8 @@
 //! The state that a webhook with `state = true` receives, and the failures of its transaction.
 
 use accord_raft::Consistency;
+use accord_raft::Permit;
+use accord_raft::Share;
 use accord_raft::machine::Pos;
 use accord_raft::machine::channel::{StateRejection, StateSnapshot, Transaction};
 use serde_json::value::RawValue;
@@ -17,6 +19,8 @@ pub struct SentState {
     pub key: String,
     /// The position of the last state change.
     pub pos: Pos,
+    /// Covers this copy and the one in the request.
+    _memory: Permit,
 }
 
 /// The transaction in a service's reply.
@@ -31,7 +35,14 @@ impl SentState {
     pub async fn read(context: &AttemptContext<'_>, id: AttemptId) -> Result<SentState, Failure> {
         let (node, channel) = (context.node, context.channel);
         let unreadable = || Failure::internal("this node could not read the channel's state");
-        let found = node.state(channel, "", Pos::default(), Consistency::Linearizable);
+        let mut memory = node.read_memory(Share::of_server(Some(&channel.server)), None);
+        let found = node.state(
+            &mut memory,
+            channel,
+            "",
+            Pos::default(),
+            Consistency::Linearizable,
+        );
         let found = found.await.map_err(|_| unreadable())?;
         let job = node.job(channel, id.job, Consistency::Stale).await;
         let job = job.map_err(|_| unreadable())?;
@@ -46,6 +57,7 @@ impl SentState {
                 last_error.as_deref(),
             ),
             pos: snapshot.changed_at,
+            _memory: memory.permit,
         })
     }
 }

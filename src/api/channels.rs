@@ -30,6 +30,7 @@ use super::objects::SettingsView;
 use super::paging::PageQuery;
 use crate::access::Caller;
 use crate::access::audit::ActionDetails;
+use crate::access::rights::Scope;
 use crate::json::write_json;
 use crate::ops;
 use crate::ops::app::App;
@@ -77,7 +78,8 @@ pub async fn list(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = PageQuery::parse(query.as_deref())?;
-    let responses = app.responses.clone();
+    let share = caller.share(Scope::Server(server.into_bytes()));
+    let memory = app.node.responses().permit(share);
     // The next page must show the same user's channels.
     let mut path = format!("/api/servers/{server}/channels");
     if let Some(user) = &caller.acting_as {
@@ -103,7 +105,7 @@ pub async fn list(
         }
     };
     let write = |out: &mut Vec<u8>, channel: &Described| write_json(out, &channel.view());
-    let list = query.read(&path, &responses, write, read).await;
+    let list = query.read(&path, memory, write, read).await;
     list.map_err(|error| Problem::of_read(error, Subject::Server))
 }
 

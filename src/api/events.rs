@@ -13,7 +13,7 @@
 //! - A connection has a cursor on the channel's tail and no queue.
 //! - The next chunk is built only after the previous one is written, so a slow reader delays only itself. The
 //!   listener closes a connection that stops reading.
-//! - At most [`EVENT_STREAMS_MAX`] streams are open.
+//! - Each stream holds a permit of the pool `event_streams`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +36,6 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -68,8 +67,6 @@ use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 use crate::protocol::resume::Resume;
 
-/// The maximum number of event streams on this node: half of the limit on HTTP connections.
-pub const EVENT_STREAMS_MAX: usize = 2_048;
 /// The maximum size of a response chunk, unless a single event is larger.
 const CHUNK_BYTES_MAX: usize = 32 << 10;
 /// The idle time after which a keepalive comment is sent. It is shorter than common proxy timeouts.
@@ -96,11 +93,12 @@ pub async fn stream(
     let of_read = |error| Problem::of_read(error, Subject::Channel);
     let channel = app.node.channel(ids.server, ids.channel).await;
     let channel = channel.map_err(of_read)?;
+    let share = caller.share(scope);
     if !query.flag("follow", true)? {
-        return replay::page(&app, &channel, &resume, &query, reader.as_deref()).await;
+        return replay::page(&app, share, &channel, &resume, &query, reader.as_deref()).await;
     }
     let permit = Permit::new(&app.access, caller, None, scope, Some(Right::Read)).await?;
-    let slot = app.event_streams.clone().try_acquire_owned().map_err(|_| {
+    let slot = app.pools.event_streams.try_take(share, 1).ok_or_else(|| {
         let detail = "This node has reached its limit of event streams. Try another node.";
         Problem::new(Kind::OVERLOADED, detail)
     })?;
@@ -184,7 +182,7 @@ struct Events {
     out: EventQueue,
     has_ended: bool,
     must_close: watch::Receiver<bool>,
-    _slot: OwnedSemaphorePermit,
+    _slot: accord_raft::Permit,
     _listening: HalfCloseGuard,
 }
 
@@ -203,7 +201,9 @@ impl Events {
     /// Waits for events and returns the next chunk, or `None` when the stream has ended.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         // The HTTP server polls for the next chunk only after it has written the previous one.
-        self.catch_up.take_memory();
+        if self.out.is_empty() {
+            self.catch_up.take_memory();
+        }
         // Check here too, because a busy channel never reaches the `select!` below.
         if self.permit.due().now_or_never().is_some() {
             self.review();
@@ -282,8 +282,9 @@ impl Events {
     }
 
     fn start_page_read(&mut self) {
+        let share = self.permit.share(self.channel.server);
         self.catch_up
-            .request_page(&self.app.history, &self.subscription);
+            .request_page(&self.app.history, &self.subscription, share);
     }
 
     fn handle_page_result(&mut self, page: Page) {

@@ -111,12 +111,13 @@ pub async fn my_channels(
     let first = me.page(&app, after, limit.unwrap_or(ITEMS_MAX)).await;
     let (items, next) = first.map_err(|error| Problem::of_read(error, Subject::Server))?;
     if let (None, None, Some(next)) = (after, limit, next) {
-        let responses = Arc::clone(&app.responses);
+        let memory = app.node.responses().permit(me.caller.share(Scope::All));
         let read = move |after| {
             let (app, me) = (Arc::clone(&app), Arc::clone(&me));
             async move { me.page(&app, Some(after), ITEMS_MAX).await }
         };
-        return Ok(paging::stream(&responses, items, next, write_json, read).await);
+        let list = paging::stream(memory, items, next, write_json, read);
+        return list.map_err(|error| Problem::of_read(error, Subject::Server));
     }
     let mut response = json_of(&items);
     if let Some((server, channel)) = next {

@@ -29,6 +29,7 @@ use super::json;
 use super::reads;
 use super::reads::Reading;
 use super::scheduled;
+use super::shares;
 use crate::access::Caller;
 use crate::access::rights::Scope;
 use crate::delivery::encode;
@@ -76,7 +77,7 @@ pub async fn list(
     let query = Query::parse(query.as_deref())?;
     let (range, has_changes) = (range(&query)?, query.flag("changes", false)?);
     let reading = reading?;
-    let page = reading.run(&app, accord_raft::Query::Range(range)).await?;
+    let (page, memory) = reading.run(&app, accord_raft::Query::Range(range)).await?;
     let (era, era_now, pos) = (reading.era, reading.era_now(&app)?, page.extent.pos);
     let (tag, is_cached) = match has_changes {
         true => {
@@ -97,6 +98,7 @@ pub async fn list(
         true => StatusCode::NOT_MODIFIED.into_response(),
         false => json(encode::array(&page.messages, &app.hub.names)),
     };
+    shares::keep(&mut response, memory);
     reading.add_headers(&mut response, pos);
     let headers = response.headers_mut();
     headers.insert(ACCORD_SEQ, HeaderValue::from(page.head));

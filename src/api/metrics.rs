@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use accord_os::process::Usage;
 use accord_raft::Metrics;
+use accord_raft::PoolUsage;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderValue;
@@ -93,17 +94,18 @@ fn write_client_metrics(text: &mut Text, app: &App) {
     );
     let taken = app.sockets.taken() as f64;
     text.gauge("sockets", "Open WebSockets.", taken);
-    let (commands, responses) = (app.node.commands(), &app.responses);
+    let (commands, responses) = (app.node.commands(), app.node.responses().usage());
     text.gauge(
         "memory_budget_bytes",
         "Memory limit for unacknowledged messages and unread responses.",
-        (commands.bytes_max() + responses.bytes_max()) as f64,
+        (commands.bytes_max() + responses.capacity) as f64,
     );
     text.gauge(
         "memory_in_flight_bytes",
         "Memory used by unacknowledged messages and unread responses.",
-        (commands.taken() + responses.taken()) as f64,
+        (commands.taken() + responses.taken) as f64,
     );
+    write_pool_metrics(text, app);
     let (channels, subscribers) = app.hub.size();
     text.gauge(
         "tails",
@@ -297,6 +299,26 @@ fn write_agent_metrics(text: &mut Text, app: &App) {
     for agent in agents {
         agent_seconds(text, &agent.config.name, &agent.counters);
     }
+}
+
+fn write_pool_metrics(text: &mut Text, app: &App) {
+    let pools: Vec<_> = app.node.pools().chain(app.pools.usage()).collect();
+    let mut write = |name, help, kind, value: fn(&PoolUsage) -> f64| {
+        text.head(name, help, kind);
+        for (pool, usage) in &pools {
+            text.labelled(name, "pool", pool, value(usage));
+        }
+    };
+    let help = "Size of a pool that servers share, in bytes or slots.";
+    write("pool_capacity", help, "gauge", |it| it.capacity as f64);
+    let help = "Part of a pool that is in use.";
+    write("pool_used", help, "gauge", |it| it.taken as f64);
+    let help = "Requests that wait for a pool.";
+    write("pool_waiting", help, "gauge", |it| it.waiting as f64);
+    let help = "Requests refused because their share of a pool was used up.";
+    write("pool_refusals_total", help, "counter", |it| {
+        it.refusals as f64
+    });
 }
 
 fn agent_seconds(text: &mut Text, agent: &str, counters: &AgentCounters) {

@@ -27,6 +27,7 @@ pub mod restrictions;
 pub mod rules;
 pub mod scheduled;
 pub mod servers;
+pub mod shares;
 pub mod state;
 pub mod web;
 
@@ -37,8 +38,6 @@ use axum::http::HeaderName;
 use axum::http::HeaderValue;
 use axum::http::header;
 use axum::response::Response;
-
-pub use events::EVENT_STREAMS_MAX;
 
 pub async fn root() -> Response {
     json(b"{\"api\":true}".to_vec())

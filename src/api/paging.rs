@@ -3,17 +3,15 @@
 //!
 //! Invariant: a streamed list holds at most one page in memory, whatever its length.
 
-use std::future::Future;
-use std::sync::Arc;
-
-use accord_raft::Budget;
 use accord_raft::Consistency;
 use accord_raft::Page;
+use accord_raft::Permit;
 use accord_raft::ReadError;
 use axum::body::Body;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use futures_util::stream;
+use std::future::Future;
 
 use super::json;
 use super::json_body;
@@ -55,7 +53,7 @@ impl PageQuery {
     pub async fn read<T, F>(
         &self,
         path: &str,
-        responses: &Arc<Budget>,
+        memory: Permit,
         write: fn(&mut Vec<u8>, &T),
         read: impl Fn(Option<u64>, usize, Consistency) -> F + Clone + Send + 'static,
     ) -> Result<Response, ReadError>
@@ -71,7 +69,7 @@ impl PageQuery {
                 let page = read(Some(cursor), STREAM_PAGE_ITEMS, Consistency::Stale);
                 async move { page.await.map(|page| (page.items, page.next)) }
             };
-            return Ok(stream(responses, first.items, next, write, read).await);
+            return stream(memory, first.items, next, write, read);
         }
         let mut out = vec![b'['];
         write_items(&mut out, first.items, write);
@@ -110,13 +108,14 @@ impl PageQuery {
 }
 
 /// Streams a whole list. `first` must not be empty. `read` returns the items after a cursor, and the next cursor.
-pub async fn stream<T, C, F>(
-    responses: &Arc<Budget>,
+/// `memory` is a permit of the responses' pool.
+pub fn stream<T, C, F>(
+    mut memory: Permit,
     first: Vec<T>,
     next: C,
     write: fn(&mut Vec<u8>, &T),
     read: impl Fn(C) -> F + Clone + Send + 'static,
-) -> Response
+) -> Result<Response, ReadError>
 where
     T: Send + 'static,
     C: Send + 'static,
@@ -124,13 +123,14 @@ where
 {
     let mut out = vec![b'['];
     write_items(&mut out, first, write);
-    let memory = responses.clone().hold(out.len()).await;
-    let responses = responses.clone();
-    let rest = stream::try_unfold((Some(next), memory), move |(cursor, memory)| {
-        let (read, responses) = (read.clone(), responses.clone());
+    if !memory.resize_or_refuse(out.len()) {
+        return Err(ReadError::Busy);
+    }
+    // The HTTP server polls for the next chunk only after it has written the previous one, so each page takes over the
+    // memory of the one before.
+    let rest = stream::try_unfold((Some(next), memory), move |(cursor, mut memory)| {
+        let read = read.clone();
         async move {
-            // The HTTP server polls for the next chunk only after it has written the previous one.
-            drop(memory);
             let Some(cursor) = cursor else {
                 return Ok::<_, ReadError>(None);
             };
@@ -143,14 +143,16 @@ where
             if next.is_none() {
                 out.extend_from_slice(b"]\n");
             }
-            let memory = responses.hold(out.len()).await;
+            memory.force_resize(out.len());
+            // One long list must not keep the thread from other tasks.
+            tokio::task::yield_now().await;
             Ok(Some((out, (next, memory))))
         }
     });
-    json_body(Body::from_stream(stream::iter([Ok(out)]).chain(rest)))
+    let chunks = stream::iter([Ok(out)]).chain(rest);
+    Ok(json_body(Body::from_stream(chunks)))
 }
 
-/// Consumes the items, so that they hold no memory while the response waits for its reservation.
 fn write_items<T>(out: &mut Vec<u8>, items: Vec<T>, write: fn(&mut Vec<u8>, &T)) {
     for (place, item) in items.into_iter().enumerate() {
         if place > 0 {

@@ -9,6 +9,8 @@ use accord_raft::Channel;
 use accord_raft::ChannelEra;
 use accord_raft::Consistency;
 use accord_raft::Messages;
+use accord_raft::ReadMemory;
+use accord_raft::Share;
 use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
 use axum::extract::FromRequestParts;
@@ -23,6 +25,7 @@ use percent_encoding::utf8_percent_encode;
 use super::add_position;
 use super::json;
 use super::link_next;
+use super::shares;
 use crate::access::Caller;
 use crate::delivery::encode;
 use crate::delivery::encode::MessageView;
@@ -34,6 +37,7 @@ use crate::protocol::era;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::path::Seq;
 use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 
 /// The default page size.
 const LIMIT_DEFAULT: usize = 50;
@@ -54,6 +58,7 @@ pub struct Reading {
     consistency: Consistency,
     /// The user whose reactions are marked with `me`.
     reader: Option<String>,
+    share: Share,
 }
 
 impl FromRequestParts<Arc<App>> for Reading {
@@ -67,6 +72,7 @@ impl FromRequestParts<Arc<App>> for Reading {
         Ok(Reading {
             era: era::check(&app.node, &channel, query.text("era")?)?,
             reader: reader(&query, parts.extensions.get()),
+            share: shares::of(&parts.extensions),
             ids,
             query,
             channel,
@@ -94,21 +100,21 @@ pub(super) fn limit(query: &Query) -> Result<usize, QueryError> {
 }
 
 impl Reading {
+    /// Answers a query. The caller passes the memory on to its response with [`shares::keep`].
     pub(super) async fn run(
         &self,
         app: &App,
         query: accord_raft::Query,
-    ) -> Result<Messages, Problem> {
-        let found = ops::read::query(
-            app,
-            &self.channel,
-            query,
-            self.reader.as_deref(),
-            self.consistency,
-        )
-        .await?;
+    ) -> Result<(Messages, ReadMemory), Problem> {
+        let (mut memory, reader) = (shares::read_memory(app, self.share), self.reader.as_deref());
+        let found =
+            app.node
+                .query_within(&mut memory, &self.channel, query, reader, self.consistency);
+        let found = found
+            .await
+            .map_err(|error| Problem::of_read(error, Subject::Channel))?;
         self.era_now(app)?;
-        Ok(found)
+        Ok((found, memory))
     }
 
     /// Checks the era again, because a repair may have started during the read. The response reports the earlier
@@ -161,11 +167,12 @@ impl Reading {
     fn respond(
         &self,
         app: &App,
-        found: &Messages,
+        (found, memory): (Messages, ReadMemory),
         route: &str,
         cursor: impl FnOnce(u64) -> String,
     ) -> Response {
         let mut response = json(encode::array(&found.messages, &app.hub.names));
+        shares::keep(&mut response, memory);
         self.add_headers(&mut response, found.extent.pos);
         if let Some(next) = found.next {
             self.link(&mut response, route, cursor(next.seq));
@@ -201,9 +208,9 @@ pub async fn replies(
     let found = reading
         .run(&app, accord_raft::Query::Replies { root, after, limit })
         .await?;
-    ops::read::check_thread(&app, &reading.channel, root, &found).await?;
+    ops::read::check_thread(&app, &reading.channel, root, &found.0).await?;
     let route = format!("messages/{root}/replies");
-    Ok(reading.respond(&app, &found, &route, |next| {
+    Ok(reading.respond(&app, found, &route, |next| {
         format!("after={next}&limit={limit}")
     }))
 }
@@ -237,7 +244,7 @@ pub async fn search(State(app): State<Arc<App>>, reading: Reading) -> Result<Res
             },
         )
         .await?;
-    Ok(reading.respond(&app, &found, "search", |next| {
+    Ok(reading.respond(&app, found, "search", |next| {
         format!("before={next}&limit={limit}")
     }))
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::Replay;
+use accord_raft::Share;
 use accord_raft::machine::Pos;
 use accord_raft::machine::channel::Event;
 use accord_raft::machine::channel::Included;
@@ -15,6 +16,7 @@ use axum::response::Response;
 
 use super::add_position;
 use super::json;
+use super::shares;
 use crate::delivery::encode;
 use crate::ops::app::App;
 use crate::parse::query::Query;
@@ -30,6 +32,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 
 pub(super) async fn page(
     app: &App,
+    share: Share,
     channel: &Arc<Channel>,
     resume: &Resume,
     query: &Query,
@@ -50,9 +53,16 @@ pub(super) async fn page(
         bytes_max: PAGE_BYTES_MAX,
     };
     let read = accord_raft::Query::ReplayAfterSnapshot { replay, state_at };
+    let mut memory = shares::read_memory(app, share);
     let found = app
         .node
-        .query(channel, read, reader, Consistency::Linearizable)
+        .query_within(
+            &mut memory,
+            channel,
+            read,
+            reader,
+            Consistency::Linearizable,
+        )
         .await;
     let era = era::check(&app.node, channel, resume.era.as_deref())?;
     let found = found.map_err(|error| Problem::of_read(error, Subject::Channel))?;
@@ -74,6 +84,7 @@ pub(super) async fn page(
     out.pop_if(|last| *last == b',');
     out.extend_from_slice(b"]}");
     let mut response = json(out);
+    shares::keep(&mut response, memory);
     add_position(&mut response, era, head);
     Ok(response)
 }

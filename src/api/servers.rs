@@ -56,7 +56,7 @@ pub async fn list(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = PageQuery::parse(query.as_deref())?;
-    let responses = app.responses.clone();
+    let memory = app.node.responses().permit(caller.share(Scope::All));
     app.access.prepare_list(query.consistency).await?;
     let visible = Arc::new(caller.visible_servers(&app.access).await?);
     let read = move |after, limit, _| {
@@ -77,7 +77,7 @@ pub async fn list(
     let write = |out: &mut Vec<u8>, (server, settings): &(Server, Settings)| {
         write_json(out, &view(server, settings));
     };
-    let list = query.read("/api/servers", &responses, write, read).await;
+    let list = query.read("/api/servers", memory, write, read).await;
     list.map_err(|error| Problem::of_read(error, Subject::Server))
 }
 

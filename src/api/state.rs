@@ -11,6 +11,7 @@ use axum::response::Response;
 use super::changes::HoldsMessage;
 use super::extract::{self, Json};
 use super::reads::Reading;
+use super::shares;
 use super::{add_position, json, restrictions};
 use crate::access::Caller;
 use crate::access::rights::Scope;
@@ -33,7 +34,7 @@ pub async fn show(State(app): State<Arc<App>>, reading: Reading) -> Result<Respo
     }
     ops::state::require_level(&app).await?;
     let at = Default::default();
-    let found = reading
+    let (found, memory) = reading
         .run(&app, accord_raft::Query::State { prefix, at })
         .await?;
     let (pos, mut out) = (found.extent.pos, Vec::new());
@@ -41,6 +42,7 @@ pub async fn show(State(app): State<Arc<App>>, reading: Reading) -> Result<Respo
     write_values(&mut out, found.snapshot().map_or(&[], |it| &it.entries));
     out.push(b'}');
     let mut response = json(out);
+    shares::keep(&mut response, memory);
     reading.add_headers(&mut response, pos);
     Ok(response)
 }

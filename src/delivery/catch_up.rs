@@ -6,25 +6,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_raft::Budget;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::Messages;
 use accord_raft::Node;
+use accord_raft::Permit;
+use accord_raft::Pool;
 use accord_raft::Query;
 use accord_raft::ReadError;
+use accord_raft::ReadMemory;
 use accord_raft::Replay;
-use accord_raft::Reservation;
+use accord_raft::Share;
 use accord_raft::machine::Committed;
-use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
-use accord_raft::machine::Text;
-use accord_raft::machine::channel::Change;
-use accord_raft::machine::channel::ChangeKind;
-use accord_raft::machine::channel::Event;
 use accord_raft::machine::channel::Included;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use tokio::task::JoinHandle;
 
 use super::Subscription;
 use crate::telemetry::counters::Counters;
@@ -33,7 +30,7 @@ use crate::telemetry::counters::Counters;
 const EVENTS_MAX: usize = 128;
 /// The size of the texts at which a page ends.
 const PAGE_BYTES_MAX: usize = 48 << 10;
-/// The memory reserved per page, for its messages and their frames.
+/// The memory reserved before a page is read. The read corrects it. A page holds it until it has been sent.
 const PAGE_MEMORY_BYTES: usize = 128 << 10;
 /// The delay before a failed read is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -54,8 +51,8 @@ pub struct Replayed {
 /// The source of history pages, shared by all connections of a node.
 pub struct History {
     pub node: Node,
-    /// The memory budget for pages. A page holds its reservation until it has been sent to the client.
-    pub memory: Arc<Budget>,
+    /// Paces the reads.
+    pub turns: Arc<Pool>,
     pub counters: Arc<Counters>,
 }
 
@@ -71,9 +68,19 @@ pub struct CatchUp {
 enum CatchUpState {
     #[default]
     CaughtUp,
-    Reading(BoxFuture<'static, (Reservation, Page)>),
+    Reading(PageTask),
     /// The last page has not been fully sent to the client yet.
-    Sending(Reservation),
+    Sending(Box<Permit>),
+}
+
+/// The task that reads a page. It has a task of its own, because a session that is blocked on its client would keep
+/// its turn, and the data of a remote read.
+struct PageTask(JoinHandle<(Permit, Page)>);
+
+impl Drop for PageTask {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 impl CatchUp {
@@ -82,7 +89,7 @@ impl CatchUp {
     }
 
     /// Takes the last page's memory reservation. The caller drops it once the page's frames have been sent.
-    pub fn take_memory(&mut self) -> Option<Reservation> {
+    pub fn take_memory(&mut self) -> Option<Box<Permit>> {
         match std::mem::take(&mut self.state) {
             CatchUpState::Sending(memory) => return Some(memory),
             other => self.state = other,
@@ -91,15 +98,15 @@ impl CatchUp {
     }
 
     /// Returns the memory that is reserved for the frames of the last page.
-    pub fn reserved_bytes(&self) -> usize {
-        match &self.state {
-            CatchUpState::Sending(memory) => memory.bytes(),
-            CatchUpState::CaughtUp | CatchUpState::Reading(_) => 0,
+    pub fn memory(&mut self) -> Option<&mut Permit> {
+        match &mut self.state {
+            CatchUpState::Sending(memory) => Some(memory),
+            CatchUpState::CaughtUp | CatchUpState::Reading(_) => None,
         }
     }
 
     /// Requests the page after the cursor. The read starts once memory has been reserved for it.
-    pub fn request_page(&mut self, history: &History, subscription: &Subscription) {
+    pub fn request_page(&mut self, history: &History, subscription: &Subscription, share: Share) {
         history.counters.catch_up_pages.one();
         let cursor = subscription.cursor();
         // If the tail has served this connection since the previous page, it sent messages as they were posted.
@@ -121,8 +128,8 @@ impl CatchUp {
                 bytes_max: PAGE_BYTES_MAX,
             },
         };
-        let memory = Arc::clone(&history.memory);
-        self.state = CatchUpState::Reading(Box::pin(request.read_within(memory)));
+        let reading = request.read_within(Arc::clone(&history.turns), share);
+        self.state = CatchUpState::Reading(PageTask(tokio::spawn(reading)));
     }
 
     /// Waits for the requested page. Never resolves if no page was requested. This method is cancel safe.
@@ -130,8 +137,14 @@ impl CatchUp {
         let CatchUpState::Reading(read) = &mut self.state else {
             return std::future::pending().await;
         };
-        let (memory, read) = read.await;
-        self.state = CatchUpState::Sending(memory);
+        let read = (&mut read.0).await;
+        self.state = CatchUpState::CaughtUp;
+        let (memory, read) = read.map_err(|error| match error.try_into_panic() {
+            // Propagate the panic to close the connection.
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => ReadError::Stopping,
+        })?;
+        self.state = CatchUpState::Sending(Box::new(memory));
         let page = read?;
         self.previous = page
             .included
@@ -152,34 +165,25 @@ struct PageRequest {
 }
 
 impl PageRequest {
-    async fn read_within(self, budget: Arc<Budget>) -> (Reservation, Page) {
-        let mut reserved = PAGE_MEMORY_BYTES;
-        loop {
-            let memory = Arc::clone(&budget).hold(reserved).await;
-            let page = self.read().await;
-            let needed = page.as_ref().map_or(0, |page| memory_for(&page.events));
-            if needed <= reserved {
-                return (memory, page);
-            }
-            // The page has a very large message, such as a long stream. Without memory for it, wait and read again.
-            match budget.try_hold(needed) {
-                Some(memory) => return (memory, page),
-                None => reserved = needed.next_power_of_two(),
-            }
-        }
+    async fn read_within(self, turns: Arc<Pool>, share: Share) -> (Permit, Page) {
+        let mut memory = self.node.read_memory(share, None);
+        memory.permit.resize(PAGE_MEMORY_BYTES).await;
+        drop(turns.turn(share).await);
+        let page = self.read(&mut memory).await;
+        (memory.permit, page)
     }
 
-    async fn read(&self) -> Page {
+    async fn read(&self, memory: &mut ReadMemory) -> Page {
         let Replay {
             after,
             has_changes,
             included,
             ..
         } = self.replay;
-        let mut found = self.query(Consistency::Stale).await;
+        let mut found = self.query(memory, Consistency::Stale).await;
         if found.as_ref().is_ok_and(|found| !self.is_useful(found)) {
             // The replica that served the read lags behind the head known to this node. The leader does not.
-            found = self.query(Consistency::Linearizable).await;
+            found = self.query(memory, Consistency::Linearizable).await;
         }
         match found {
             Ok(found) if self.is_useful(&found) => {
@@ -210,13 +214,17 @@ impl PageRequest {
         }
     }
 
-    async fn query(&self, consistency: Consistency) -> Result<Messages, ReadError> {
+    async fn query(
+        &self,
+        memory: &mut ReadMemory,
+        consistency: Consistency,
+    ) -> Result<Messages, ReadError> {
         let replay = self.replay;
         let query = match self.state_at {
             None => {
                 return self
                     .node
-                    .state(&self.channel, "", replay.after, consistency)
+                    .state(memory, &self.channel, "", replay.after, consistency)
                     .await;
             }
             Some(state_at) if state_at > replay.after => {
@@ -225,7 +233,13 @@ impl PageRequest {
             Some(_) => Query::Replay(replay),
         };
         self.node
-            .query(&self.channel, query, self.reader.as_deref(), consistency)
+            .query_within(
+                memory,
+                &self.channel,
+                query,
+                self.reader.as_deref(),
+                consistency,
+            )
             .await
     }
 
@@ -237,31 +251,6 @@ impl PageRequest {
         };
         has_news && found.extent.pos >= self.changed_at.max(included.unwrap_or_default())
     }
-}
-
-/// Estimates the memory of a page's frames. JSON needs six bytes for a control character.
-fn memory_for(page: &Committed) -> usize {
-    let escapes = |text: &Text| 5 * text.as_bytes().iter().filter(|byte| **byte < b' ').count();
-    let sizes = page.events().map(|event| match event {
-        Event::Message(Message { body: text, .. })
-        | Event::Change(Change {
-            kind: ChangeKind::Edited { text, .. },
-            ..
-        }) => event.text_bytes() + escapes(text),
-        Event::Change(Change {
-            kind: ChangeKind::Snapshot(snapshot),
-            ..
-        }) => {
-            // Each key appears twice, and once with its version.
-            let keys = snapshot
-                .entries
-                .iter()
-                .map(|entry| entry.key.as_bytes().len() + 32);
-            event.text_bytes() + keys.sum::<usize>()
-        }
-        Event::Change(_) => event.text_bytes(),
-    });
-    sizes.sum()
 }
 
 /// The reason why a subscription cannot continue from its cursor.

@@ -6,6 +6,7 @@ use std::io::IoSlice;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Context;
 use std::task::Poll;
@@ -21,14 +22,26 @@ use tokio::time::sleep_until;
 use super::tls::Stream;
 
 /// The activity of the client on one connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Client {
+    connected: Instant,
     /// Whether the client has sent bytes since the last write to it.
     has_sent_bytes: AtomicBool,
-    /// Whether the client has sent bytes since the last idle check.
-    is_active: AtomicBool,
+    /// The time from `connected` until the client last sent bytes, in milliseconds.
+    active_ms: AtomicU64,
     /// Whether a half-close by the client aborts the response.
     abort_on_half_close: AtomicBool,
+}
+
+impl Default for Client {
+    fn default() -> Client {
+        Client {
+            connected: Instant::now(),
+            has_sent_bytes: AtomicBool::new(false),
+            active_ms: AtomicU64::new(0),
+            abort_on_half_close: AtomicBool::new(false),
+        }
+    }
 }
 
 impl Client {
@@ -36,9 +49,15 @@ impl Client {
         self.has_sent_bytes.load(Relaxed)
     }
 
-    /// Returns whether the client has sent nothing since the previous call.
-    pub fn check_idle(&self) -> bool {
-        !self.is_active.swap(false, Relaxed)
+    /// Returns the time since the client connected or last sent bytes.
+    pub fn idle_for(&self) -> Duration {
+        let active = Duration::from_millis(self.active_ms.load(Relaxed));
+        self.connected.elapsed().saturating_sub(active)
+    }
+
+    pub fn record_activity(&self) {
+        let active_ms = u64::try_from(self.connected.elapsed().as_millis());
+        self.active_ms.store(active_ms.unwrap_or(u64::MAX), Relaxed);
     }
 
     /// Treats a half-close as a disconnect until the returned guard is dropped.
@@ -139,7 +158,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for StallGuard<S> {
         let read = Pin::new(&mut self.inner).poll_read(context, buffer);
         if buffer.filled().len() > before {
             self.client.has_sent_bytes.store(true, Relaxed);
-            self.client.is_active.store(true, Relaxed);
+            self.client.record_activity();
         }
         read
     }

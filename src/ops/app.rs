@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use accord_raft::Budget;
 use accord_raft::Node;
 use accord_raft::NodeState;
 use accord_raft::Roster;
-use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
 use super::drain::CloseSignals;
 use super::me::Watchers;
+use super::pools::Pools;
 use crate::access::Access;
 use crate::access::origin::Siblings;
 use crate::agents::Agents;
@@ -45,12 +44,8 @@ pub struct App {
     pub siblings: Siblings,
     /// The handle to the supervisor process. Present only under `accord dev`.
     pub supervisor: Option<Supervisor>,
-    /// The memory budget for responses that clients have not read yet.
-    pub responses: Arc<Budget>,
     pub sockets: SocketSlots,
-    /// Limits the total number of channels that multiplexed sockets have joined.
-    pub joins: Arc<Semaphore>,
-    pub event_streams: Arc<Semaphore>,
+    pub pools: Pools,
     pub open: OpenConnections,
     pub phase: watch::Receiver<Phase>,
     pub close_signals: CloseSignals,

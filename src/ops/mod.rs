@@ -14,6 +14,7 @@ pub mod me;
 pub mod members;
 pub mod membership;
 pub mod objects;
+pub mod pools;
 pub mod post;
 pub mod read;
 pub mod rules;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::memory;
 use crate::access::Caller;
+use crate::access::rights::Scope;
 use crate::api::extract;
 use crate::ops::app::App;
 use crate::parse::object;
@@ -24,9 +25,10 @@ struct Names {
 pub async fn find(
     app: &App,
     caller: &Caller,
+    scope: Scope,
     body: &mut Body,
 ) -> Result<Option<Username>, Problem> {
-    let _memory = memory::reserve_body(app, body).await?;
+    let _memory = memory::reserve_body(app, caller.share(scope), body).await?;
     let bytes = extract::read_body(app, std::mem::take(body)).await?;
     let names: Names = object(&bytes).unwrap_or_default();
     *body = bytes.into();

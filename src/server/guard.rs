@@ -82,7 +82,7 @@ pub enum Need {
 
 impl Need {
     /// Whether the route's unsafe methods are administrative actions.
-    fn is_administrative(self) -> bool {
+    pub fn is_administrative(self) -> bool {
         matches!(
             self,
             Need::Operate | Need::Administer | Need::Delete | Need::Create | Need::Manage
@@ -237,7 +237,7 @@ async fn admit(
         if !may_name_member {
             return Err(problem);
         }
-        let author = Box::pin(body_author::find(app, caller, body)).await?;
+        let author = Box::pin(body_author::find(app, caller, scope, body)).await?;
         caller.acting_as = Some(author.ok_or(problem)?);
         authorize(app, need, caller, head, scope).await?;
     }

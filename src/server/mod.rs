@@ -14,6 +14,7 @@
 mod body_author;
 mod browsers;
 pub mod check;
+mod directory_writes;
 mod guard;
 pub mod listen;
 mod memory;
@@ -28,7 +29,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_os::process;
-use accord_raft::Budget;
 use accord_raft::MemoryPool;
 use accord_raft::Node;
 use accord_raft::NodeOptions;
@@ -40,7 +40,6 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::Signal;
 use tokio::signal::unix::SignalKind;
 use tokio::signal::unix::signal;
-use tokio::sync::Semaphore;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -51,7 +50,6 @@ use crate::access::origin::Siblings;
 use crate::agents::AgentError;
 use crate::agents::Agents;
 use crate::agents::Executor;
-use crate::api;
 use crate::config::Config;
 use crate::config::Limits;
 use crate::config::error::ConfigError;
@@ -70,6 +68,7 @@ use crate::ops::app::Phase;
 use crate::ops::app::SocketSlots;
 use crate::ops::drain::CloseSignals;
 use crate::ops::me::Watchers;
+use crate::ops::pools::Pools;
 use crate::presence::Presence;
 use crate::server::check::Exposure;
 use crate::server::listen::address;
@@ -203,7 +202,7 @@ pub async fn serve(
     {
         hub.names.enable(&node);
     }
-    let responses = Budget::new(memory.responses);
+    let pools = Pools::new(&memory);
     let siblings = Siblings::new(config.tls.scheme(), config.web.page.then(|| node.roster()));
     let app = Arc::new(App {
         node: node.clone(),
@@ -217,7 +216,7 @@ pub async fn serve(
         hub,
         history: History {
             node: node.clone(),
-            memory: Arc::clone(&responses),
+            turns: Arc::clone(&pools.reads),
             counters: Arc::clone(&counters),
         },
         watchers: Watchers::default(),
@@ -229,10 +228,8 @@ pub async fn serve(
         web: config.web.clone(),
         siblings,
         supervisor: Supervisor::of_this_process().filter(|_| exit_with_parent),
-        responses,
         sockets: SocketSlots::new(sockets_max),
-        joins: Arc::new(Semaphore::new(memory.joins)),
-        event_streams: Arc::new(Semaphore::new(api::EVENT_STREAMS_MAX)),
+        pools,
         open: OpenConnections::new(),
         phase: phase_seen,
         close_signals: CloseSignals::new(),

@@ -9,6 +9,7 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::MethodFilter as Method;
 use axum::routing::on;
 
+use super::directory_writes;
 use super::guard;
 use super::guard::Need;
 use super::memory;
@@ -148,6 +149,8 @@ impl Routes<'_> {
         takes: &'static [Takes],
     ) -> Self {
         let Routes(app, router) = self;
+        let writes_directory = method != Method::GET
+            && (need.is_administrative() || need == Need::Member || path.ends_with("/direct"));
         let mut route = on(method, handler);
         let inputs = Inputs::new(path, takes);
         if method != Method::GET && !inputs.has(Json) {
@@ -160,6 +163,10 @@ impl Routes<'_> {
         // out of memory.
         if path.starts_with("/api/") && !path.starts_with("/api/cluster") {
             route = route.route_layer(from_fn_with_state(app.clone(), memory::reserve_memory));
+            if writes_directory {
+                let layer = from_fn_with_state(app.clone(), directory_writes::take_turn);
+                route = route.route_layer(layer);
+            }
         }
         let guard = from_fn_with_state((app.clone(), need, inputs), guard::guard);
         Routes(app, router.route(path, route.route_layer(guard)))

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use accord_raft::Permit;
+
 use super::sender::Sender;
+use crate::access::rights::Id;
 use crate::delivery::Outlet;
 use crate::delivery::encode::Framing;
 use crate::ops::app::App;
@@ -33,7 +36,10 @@ pub trait Channels: Send + 'static {
     fn flushed(&mut self, out: &mut Out);
 
     /// Returns the memory that is already reserved for frames in `out`, because they are pages of history.
-    fn reserved_bytes(&self) -> usize;
+    fn page_memory(&mut self) -> Option<&mut Permit>;
+
+    /// Returns the server to which the frames in `out` are charged.
+    fn server(&self) -> Id;
 
     /// Whether every send has received its response.
     fn has_no_pending_sends(&self) -> bool;

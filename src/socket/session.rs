@@ -292,12 +292,24 @@ impl<C: Channels> Session<C> {
             let result = match flushed.as_mut().now_or_never() {
                 Some(result) => Some(result),
                 None => {
-                    // Charge the blocked output to the memory budget. If the budget is exhausted, close the
-                    // slow reader.
+                    // Charge the blocked output to its share of the memory. If that is used up, close the slow
+                    // reader.
                     let bytes = self.out[from..to].iter().map(Bytes::len).sum();
-                    let memory = match bytes > self.channels.reserved_bytes() {
-                        true => self.sender.app.responses.try_hold(bytes).map(Some),
-                        false => Some(None),
+                    let memory = match self.channels.page_memory() {
+                        Some(page) if page.amount() >= bytes => {
+                            // The page itself is gone, and only its frames remain.
+                            page.force_resize(self.out.iter().map(Bytes::len).sum());
+                            Some(None)
+                        }
+                        _ => {
+                            let share = self.sender.permit.share(self.channels.server());
+                            self.sender
+                                .app
+                                .node
+                                .responses()
+                                .try_take(share, bytes)
+                                .map(|it| Some(Box::new(it)))
+                        }
                     };
                     match memory {
                         Some(_memory) => {

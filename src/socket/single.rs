@@ -13,6 +13,7 @@ use std::sync::Arc;
 use accord_raft::Channel;
 use accord_raft::ChannelEra;
 use accord_raft::PendingPost;
+use accord_raft::Permit;
 use uuid::Uuid;
 
 use super::channels::Channels;
@@ -21,6 +22,7 @@ use super::sender::Sender;
 use super::sender::Target;
 use super::unacked::Receipt;
 use super::unacked::Unacked;
+use crate::access::rights::Id;
 use crate::delivery::CatchUp;
 use crate::delivery::Gap;
 use crate::delivery::Outlet;
@@ -116,7 +118,7 @@ impl Channels for Single {
             return false;
         }
         // Send the last page before requesting the next one, which replaces its memory reservation.
-        if self.catch_up.reserved_bytes() > 0 && !out.is_empty() {
+        if self.catch_up.memory().is_some() && !out.is_empty() {
             return true;
         }
         let before = out.len();
@@ -128,9 +130,11 @@ impl Channels for Single {
             ReadResult::Advanced(_) | ReadResult::CaughtUp => {
                 subscription.read_signals(|| sender.signal_window(), out);
             }
-            ReadResult::Behind => self
-                .catch_up
-                .request_page(&sender.app.history, subscription),
+            ReadResult::Behind => {
+                let share = sender.permit.share(self.channel.server);
+                self.catch_up
+                    .request_page(&sender.app.history, subscription, share);
+            }
         }
         false
     }
@@ -140,8 +144,12 @@ impl Channels for Single {
         self.catch_up.take_memory();
     }
 
-    fn reserved_bytes(&self) -> usize {
-        self.catch_up.reserved_bytes()
+    fn page_memory(&mut self) -> Option<&mut Permit> {
+        self.catch_up.memory()
+    }
+
+    fn server(&self) -> Id {
+        self.channel.server
     }
 
     fn has_no_pending_sends(&self) -> bool {

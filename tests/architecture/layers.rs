@@ -21,7 +21,7 @@ const CLUSTER: Layers = &[
     &["witness"],
     &["context"],
     &["health", "roster", "rpc"],
-    &["api", "budget", "planted", "planted_membership"],
+    &["api", "budget", "fair", "planted", "planted_membership"],
 ];
 
 const NODE: Layers = &[

@@ -68,6 +68,7 @@ mod restart;
 mod rich_socket;
 mod scheduled;
 mod scripts;
+mod shares;
 mod sizes;
 mod snapshots;
 mod socket_survival;

@@ -44,7 +44,7 @@ async fn send_all(api: Api, channel: ChannelRef) {
 }
 
 /// The most memory that a node's process has had so far.
-fn peak_bytes(cluster: &Cluster, node: u64) -> usize {
+pub fn peak_bytes(cluster: &Cluster, node: u64) -> usize {
     let process = cluster.pid(node).unwrap();
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

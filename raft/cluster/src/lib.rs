@@ -12,7 +12,7 @@
 //! witness       checks of the peers' disks, eras and feature levels
 //! context       the options, store and state that all of the above share
 //! health        clocks, disk space, vitals     roster   the nodes and their links     rpc   peer requests
-//! api           the public types
+//! api           the public types               fair     the shares of servers and users in a pool
 //! ```
 //! A folder uses only those below it. A group does not depend on other groups, elections or hibernation; it reaches
 //! them only through the trait in `groups/group/host.rs`.
@@ -21,6 +21,7 @@ mod api;
 mod budget;
 mod context;
 mod controllers;
+mod fair;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -63,8 +64,10 @@ pub use controllers::backup;
 pub use controllers::erasure::ErasureStatus;
 pub use controllers::recovery::plan::LostChannel;
 pub use controllers::retention::preview::RetentionPreview;
+pub use fair::{Ledger, Permit, Pool, PoolUsage, Share, Ticket, capacity_for_one_user};
 pub use groups::heads::ChannelHead;
 pub use groups::heads::Heads;
+pub use groups::history::ReadMemory;
 pub use node::Node;
 pub use node::NotReady;
 pub use node::RepairError;

@@ -615,7 +615,6 @@ mod tests {
     use accord_storage::Options;
     use accord_storage::Store;
     use futures_util::FutureExt;
-    use tokio::sync::Semaphore;
 
     use super::*;
     use crate::applier::NoListeners;
@@ -643,13 +642,12 @@ mod tests {
             snapshot_keep_entries: 1_000,
             fast_path,
         };
-        let turns = Semaphore::new(1);
         let opening = Opening {
             may_campaign: true,
             may_resume: false,
             may_begin: true,
             replicas: Some(replicas.to_vec()),
-            turn: turns.acquire().await.unwrap(),
+            turn: Box::new(()),
         };
         let (kind, commits) = (Kind::Channel, Arc::new(NoListeners));
         let peer = |node| Some(Peer::silent(node));

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use accord_storage as storage;
 use accord_transport::NodeId;
-use tokio::sync::SemaphorePermit;
 
 /// How a replica behaves.
 #[derive(Clone, Debug)]
@@ -32,8 +31,8 @@ pub struct Opening<'a> {
     pub may_begin: bool,
     /// The voters with which an empty replica is bootstrapped. The first leads the first term.
     pub replicas: Option<Vec<NodeId>>,
-    /// Given back once it is open, or waits for others.
-    pub turn: SemaphorePermit<'a>,
+    /// The caller's permit to open a replica. It is dropped once the replica is open, or waits for other nodes.
+    pub turn: Box<dyn Send + Sync + 'a>,
 }
 
 /// Which leader a replica follows, and where its log ends.

@@ -38,8 +38,6 @@ pub struct MemoryLimits {
     pub block_cache: usize,
     /// The limit on the tails of channels that have sockets.
     pub tails: usize,
-    /// The limit on responses that clients have not read yet.
-    pub responses: usize,
     /// The maximum number of sockets.
     pub sockets: usize,
     /// The maximum number of joined channels across all multiplexed sockets.
@@ -65,6 +63,7 @@ impl MemoryLimits {
             store: Memory {
                 commands: 4 * unit,
                 parts: 4 * unit,
+                responses: 2 * unit,
                 recent: 2 * unit,
                 // Cap the write queue and the memtables, because larger ones only make disk I/O burstier.
                 writes: unit.min(default_for_nodes.writes),
@@ -73,7 +72,6 @@ impl MemoryLimits {
             },
             block_cache: 2 * unit,
             tails: 2 * unit,
-            responses: 2 * unit,
             sockets: 4 * unit / SOCKET_BYTES,
             joins: 2 * unit / JOIN_BYTES,
         }
@@ -88,7 +86,8 @@ mod tests {
     fn a_gigabyte_is_what_the_table_says() {
         let shares = MemoryLimits::of(1 << 30);
         assert_eq!(shares.store, Memory::default());
-        let mebibytes = [shares.block_cache, shares.tails, shares.responses].map(|it| it >> 20);
+        let mebibytes =
+            [shares.block_cache, shares.tails, shares.store.responses].map(|it| it >> 20);
         assert_eq!(mebibytes, [64, 64, 64]);
     }
 
@@ -99,6 +98,7 @@ mod tests {
             let Memory {
                 commands,
                 parts,
+                responses,
                 recent,
                 writes,
                 write_buffers,
@@ -107,7 +107,7 @@ mod tests {
             } = shares.store;
             let store = commands + parts + recent + 4 * writes + write_buffers;
             let sockets = shares.sockets * SOCKET_BYTES;
-            let all = store + shares.block_cache + shares.tails + shares.responses + sockets;
+            let all = store + shares.block_cache + shares.tails + responses + sockets;
             assert!(all <= bytes / 8 * 7, "{all} of {bytes}");
         }
     }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 
+use accord_raft::Permit;
 use accord_raft::ReadError;
 use accord_raft::machine::directory::members::ChannelIds;
 use accord_raft::machine::directory::members::Member;
 use accord_raft::machine::directory::members::Relation;
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use uuid::Uuid;
@@ -58,11 +58,11 @@ impl Subscription {
         app.watchers.add_user(me.user.as_str(), &mailbox);
         let mut feed = Feed {
             app: Arc::clone(app),
+            memory: app.pools.joined.permit(me.caller.share(Scope::All)),
             me,
             rules: Vec::new(),
             mailbox: Arc::clone(&mailbox),
             channels: BTreeMap::new(),
-            memory: Vec::new(),
             connections: Vec::new(),
             frames: None,
         };
@@ -100,7 +100,7 @@ struct Feed {
     rules: Vec<Rule>,
     mailbox: Arc<Mailbox>,
     channels: BTreeMap<ChannelIds, Sent>,
-    memory: Vec<OwnedSemaphorePermit>,
+    memory: Permit,
     connections: Vec<Vec<ConnectionGuard>>,
     /// `None` during the first load, which sends nothing.
     frames: Option<mpsc::Sender<Bytes>>,
@@ -281,12 +281,11 @@ impl Feed {
             self.connections
                 .push(self.me.caller.open_stream(&self.app.access)?);
         }
-        while self.memory.len() * WATCHED_PER_JOIN < channels {
-            let permit = Arc::clone(&self.app.joins).try_acquire_owned().map_err(|_| {
-                let detail = "This node has reached its memory limit for watched channels. Try another node.";
-                Problem::new(Kind::OVERLOADED, detail)
-            })?;
-            self.memory.push(permit);
+        let joins = channels.div_ceil(WATCHED_PER_JOIN);
+        if joins > self.memory.amount() && !self.memory.resize_or_refuse(joins) {
+            let detail =
+                "This node has reached its memory limit for watched channels. Try another node.";
+            return Err(Problem::new(Kind::OVERLOADED, detail));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Accepts client connections and serves HTTP/1.1 on them, or HTTP/2 if the TLS handshake selects it.
 //!
 //! Invariants:
-//! - The number of non-WebSocket connections is limited. At the limit, idle connections are closed and active
+//! - The number of non-WebSocket connections is limited. Near the limit, idle connections are closed and active
 //!   ones are kept.
 //! - The size of a request head, the time to send it, and the time that a response may stay unread are all
 //!   limited.
@@ -12,6 +12,7 @@
 pub mod address;
 mod http2;
 mod slash;
+mod slots;
 
 use std::io;
 use std::pin::pin;
@@ -32,13 +33,11 @@ use tokio::io::AsyncReadExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::sync::Semaphore;
-use tokio::sync::watch;
 
+use self::slots::Occupant;
+use self::slots::Slots;
 use crate::net::Accepted;
 use crate::net::Remote;
-use crate::net::stall::Client;
 use crate::net::stall::StallGuard;
 use crate::net::tls::Stream;
 use crate::net::tls::is_http2;
@@ -51,9 +50,6 @@ const CONNECTIONS_MAX: usize = 4_096;
 /// The listen backlog, which the kernel caps at `somaxconn`. When a node dies, all its clients reconnect to
 /// the other nodes at once. A client that finds the backlog full waits one second for the SYN retransmission.
 const ACCEPT_QUEUE: u32 = 4_096;
-/// The idle timeout while all connection slots are taken. An idle connection is closed after one to two times
-/// this duration.
-const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(1);
 /// The maximum size of the request line and headers. This also limits paths and query strings.
 const REQUEST_HEAD_BYTES_MAX: usize = 32 << 10;
 /// The delay after a failed accept. The usual cause is running out of file descriptors, so an immediate retry
@@ -70,36 +66,14 @@ const NOT_TLS: &[u8] =
 /// Accepts connections until the node leaves [`Phase::Running`]. Open connections are still served after
 /// that.
 pub async fn serve(listeners: Vec<TcpListener>, app: Arc<App>, router: Router) {
-    let slots = ConnectionSlots {
-        free: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-        wanted: watch::Sender::new(()),
-    };
+    let slots = Slots::new(CONNECTIONS_MAX);
     let accepting = listeners
         .iter()
         .map(|listener| accept(listener, &slots, &app, &router));
     join_all(accepting).await;
 }
 
-/// The slots for non-WebSocket connections.
-struct ConnectionSlots {
-    free: Arc<Semaphore>,
-    /// Notified periodically while all slots are taken, so that idle connections close.
-    wanted: watch::Sender<()>,
-}
-
-impl ConnectionSlots {
-    async fn take(&self) -> OwnedSemaphorePermit {
-        loop {
-            let slot = self.free.clone().acquire_owned();
-            if let Ok(slot) = tokio::time::timeout(IDLE_TIMEOUT_WHEN_FULL, slot).await {
-                return slot.expect("the semaphore is never closed");
-            }
-            self.wanted.send_replace(());
-        }
-    }
-}
-
-async fn accept(listener: &TcpListener, slots: &ConnectionSlots, app: &Arc<App>, router: &Router) {
+async fn accept(listener: &TcpListener, slots: &Slots, app: &Arc<App>, router: &Router) {
     let mut phase = app.phase.clone();
     let mut stopping = pin!(phase.wait_for(|phase| *phase != Phase::Running));
     loop {
@@ -120,17 +94,17 @@ async fn accept(listener: &TcpListener, slots: &ConnectionSlots, app: &Arc<App>,
                     continue;
                 };
                 let (app, router) = (app.clone(), router.clone());
-                let (free, mut wanted) = (slots.free.clone(), slots.wanted.subscribe());
+                let (free, occupant) = (slots.free.clone(), slots.enter());
                 tokio::spawn(async move {
-                    if let Some(stream) = handshake(tcp, &app, &mut wanted).await {
+                    if let Some(stream) = handshake(tcp, &app, &occupant).await {
                         let _open = app.open.enter();
                         match is_http2(&stream) {
                             // Boxed, so that an HTTP/1.1 connection does not pay for the larger state.
                             true => {
-                                Box::pin(http2::serve(stream, remote, &app, router, free, wanted))
+                                Box::pin(http2::serve(stream, remote, &app, router, free, occupant))
                                     .await
                             }
-                            false => serve_http1(stream, remote, &app, router, wanted).await,
+                            false => serve_http1(stream, remote, &app, router, occupant).await,
                         }
                     }
                     drop((slot, counted));
@@ -150,11 +124,7 @@ async fn accept(listener: &TcpListener, slots: &ConnectionSlots, app: &Arc<App>,
 }
 
 /// Performs the TLS handshake if the port uses TLS. Returns `None` if the connection should be closed.
-async fn handshake(
-    tcp: TcpStream,
-    app: &App,
-    slot_wanted: &mut watch::Receiver<()>,
-) -> Option<Stream> {
+async fn handshake(tcp: TcpStream, app: &App, occupant: &Occupant) -> Option<Stream> {
     // Disable Nagle's algorithm, which would only delay small, complete frames. If this fails, the
     // connection is already closing.
     let _ = tcp.set_nodelay(true);
@@ -186,7 +156,7 @@ async fn handshake(
             Ok(Err(error)) => error,
             Err(late) => late.into(),
         },
-        _ = slot_wanted.changed() => return None,
+        () = occupant.slot_wanted() => return None,
     };
     app.counters.http_rejected_tls.one();
     tracing::debug!(%error, "TLS handshake with a client failed");
@@ -198,9 +168,9 @@ async fn serve_http1(
     remote: Remote,
     app: &App,
     router: Router,
-    slot_wanted: watch::Receiver<()>,
+    occupant: Arc<Occupant>,
 ) {
-    let client = Arc::new(Client::default());
+    let client = Arc::clone(&occupant.client);
     let guarded: Accepted = StallGuard::new(stream, client.clone(), STALL_MAX);
     let router = TowerToHyperService::new(router);
     let service = service_fn(|mut request: Request<Incoming>| {
@@ -221,7 +191,7 @@ async fn serve_http1(
     let served = tokio::select! {
         served = connection.as_mut() => served,
         // Let an in-flight response finish.
-        () = wait_to_close(app, slot_wanted, || client.check_idle()) => {
+        () = wait_to_close(app, occupant, || true) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
@@ -232,24 +202,19 @@ async fn serve_http1(
 }
 
 /// Waits until the node closes its connections, or until it needs the slot of an idle one.
-async fn wait_to_close(
-    app: &App,
-    mut slot_wanted: watch::Receiver<()>,
-    is_idle: impl Fn() -> bool,
-) {
+async fn wait_to_close(app: &App, occupant: Arc<Occupant>, may_close: impl Fn() -> bool) {
     let mut phase = app.phase.clone();
     let stopping = async {
         // This cannot fail while the node runs. Drop the result immediately, because it holds a read lock.
         let _ = phase.wait_for(|phase| *phase >= Phase::Closing).await;
     };
     let unused = async {
-        // The sender is dropped when the accept loop ends.
-        while slot_wanted.changed().await.is_ok() {
-            if is_idle() {
+        loop {
+            occupant.slot_wanted().await;
+            if may_close() {
                 return;
             }
         }
-        std::future::pending().await
     };
     tokio::select! {
         () = stopping => {}

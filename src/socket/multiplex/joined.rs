@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 
-use accord_raft::Reservation;
+use accord_raft::Permit;
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 use uuid::Uuid;
 
 use super::behind::Behind;
+use crate::access::rights::Id;
 use crate::delivery::CatchUp;
 use crate::delivery::Outlet;
 use crate::delivery::Page;
@@ -42,14 +42,14 @@ pub struct Joined {
     behind: Behind,
     last_gathered: Uuid,
     /// The memory of the page that is being sent.
-    pub page_memory: Option<Reservation>,
+    pub page_memory: Option<Box<Permit>>,
 }
 
 struct Entry {
     subscription: Subscription,
     may_write: bool,
     is_behind: bool,
-    _slot: OwnedSemaphorePermit,
+    _slot: Permit,
 }
 
 impl Joined {
@@ -67,6 +67,13 @@ impl Joined {
         self.channels.len()
     }
 
+    /// Returns the server of the channel that was read last, which is the likely source of a backlog.
+    pub fn server(&self) -> Id {
+        let last = index(&self.channels, self.last_gathered).unwrap_or(0);
+        let entry = self.channels.get(last);
+        entry.map_or(Id::default(), |entry| entry.subscription.channel().server)
+    }
+
     pub fn target(&self, channel: Uuid) -> Option<Target<'_>> {
         let entry = &self.channels[index(&self.channels, channel)?];
         Some(Target {
@@ -80,7 +87,7 @@ impl Joined {
         &mut self,
         sender: &Sender,
         subscribed: Subscribed,
-        slot: OwnedSemaphorePermit,
+        slot: Permit,
         out: &mut Out,
     ) -> Result<(), Problem> {
         let Subscribed {
@@ -164,7 +171,8 @@ impl Joined {
             if let Some(index) = index(&self.channels, *channel).filter(|_| !catch_up.is_reading())
             {
                 let subscription = &self.channels[index].subscription;
-                catch_up.request_page(&sender.app.history, subscription);
+                let share = sender.permit.share(subscription.channel().server);
+                catch_up.request_page(&sender.app.history, subscription, share);
             }
         }
         bytes >= FLUSH_BYTES_MAX

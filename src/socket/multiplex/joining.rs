@@ -10,13 +10,12 @@ use std::task::Context;
 use std::task::Poll;
 use std::time::Duration;
 
+use accord_raft::Permit;
 use accord_raft::ReadError;
 use accord_raft::Reservation;
 use accord_raft::memory_of;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::Username;
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -39,11 +38,9 @@ use crate::protocol::request::Request;
 use crate::protocol::resume::Resume;
 use crate::socket::sender::Sender;
 
-/// Limits concurrent joins across all sockets. A running join uses several kilobytes, a queued one far less.
-static RUNNING: Semaphore = Semaphore::const_new(1_024);
-/// The time after which a join releases its concurrency permit. Such a join is probably waiting for a leader,
-/// and continues without blocking other joins.
-const PERMIT_HOLD_MAX: Duration = Duration::from_millis(500);
+/// The time after which a join releases its turn. Such a join is probably waiting for a leader or a distant node, and
+/// continues without blocking other joins.
+const PERMIT_HOLD_MAX: Duration = Duration::from_millis(50);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The memory limit for the deferred frames of one socket.
 const DEFERRED_BYTES_MAX: usize = 2 << 20;
@@ -79,7 +76,7 @@ pub struct Join {
 pub struct FinishedJoin {
     pub join: Join,
     pub outcome: Result<Subscribed, Failure>,
-    pub slot: OwnedSemaphorePermit,
+    pub slot: Permit,
 }
 
 pub enum Failure {
@@ -123,7 +120,8 @@ impl Joining {
             self.connections
                 .push(caller.open_stream(&app.access).map_err(refused)?);
         }
-        let slot = Arc::clone(&app.joins).try_acquire_owned().map_err(|_| {
+        let share = caller.share(join.scope());
+        let slot = app.pools.joined.try_take(share, 1).ok_or_else(|| {
             let detail =
                 "This node has reached its memory limit for joined channels. Try another node.";
             Problem::new(Kind::OVERLOADED, detail)
@@ -131,7 +129,7 @@ impl Joining {
         let username = sender.username.clone();
         self.deferred.insert(join.channel, Vec::new());
         self.tasks.spawn(async move {
-            let turn = RUNNING.acquire().await;
+            let turn = app.pools.joins.turn(share).await;
             let outcome =
                 Box::pin(run_with_timeout(turn, join.run(&app, &caller, &username))).await;
             FinishedJoin {
@@ -249,6 +247,8 @@ async fn run_with_timeout<T>(
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::Semaphore;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]

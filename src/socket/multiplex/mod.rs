@@ -16,7 +16,7 @@ use std::task::Poll;
 use std::task::Waker;
 
 use accord_raft::PendingPost;
-use accord_raft::Reservation;
+use accord_raft::Permit;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::task::unconstrained;
@@ -27,6 +27,7 @@ use super::channels::Out;
 use super::sender::Sender;
 use super::unacked::Receipt;
 use super::unacked::Unacked;
+use crate::access::rights::Id;
 use crate::delivery::Outlet;
 use crate::delivery::Page;
 use crate::delivery::encode::Framing;
@@ -272,11 +273,12 @@ impl Channels for Multiplex {
         self.joined.page_memory = None;
     }
 
-    fn reserved_bytes(&self) -> usize {
-        self.joined
-            .page_memory
-            .as_ref()
-            .map_or(0, Reservation::bytes)
+    fn page_memory(&mut self) -> Option<&mut Permit> {
+        self.joined.page_memory.as_deref_mut()
+    }
+
+    fn server(&self) -> Id {
+        self.joined.server()
     }
 
     fn has_no_pending_sends(&self) -> bool {

@@ -9,6 +9,8 @@ pub struct Memory {
     /// The limit on commands that peers have forwarded to leaders on this node. Above it, the peers keep
     /// their commands and retry shortly.
     pub parts: usize,
+    /// The limit on responses and pages of history, from the time they are read until clients have received them.
+    pub responses: usize,
     /// The size of the cache for the newest entries and messages of all open channels.
     pub recent: usize,
     /// The size of the disk write queue above which leaders on this node throttle proposals. Entries from
@@ -26,6 +28,7 @@ impl Default for Memory {
         Memory {
             commands: 128 << 20,
             parts: 128 << 20,
+            responses: 64 << 20,
             recent: 64 << 20,
             writes: 32 << 20,
             peer_queue: 64 << 20,

@@ -1,43 +1,110 @@
 //! Answers queries about a channel's messages from one snapshot of the local replica.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use accord_consensus::SnapshotRows;
 use accord_machine::Committed;
 use accord_machine::MachineError;
+use accord_machine::Message;
 use accord_machine::Pos;
+use accord_machine::Text;
 use accord_machine::channel;
+use accord_machine::channel::Change;
+use accord_machine::channel::ChangeKind;
 use accord_machine::channel::History;
 use accord_machine::channel::PageLimit;
+use accord_machine::channel::StateSnapshot;
 use accord_runtime::TimeSlice;
 use accord_storage::Order;
-use tokio::sync::Semaphore;
 
 use crate::api::Messages;
 use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::fair::Permit;
+use crate::fair::Pool;
+use crate::fair::Share;
 use crate::groups::group::Replica;
 
 /// The maximum number of messages per read.
 pub(crate) const MESSAGES_MAX: usize = 1_000;
 /// A read ends once its texts reach this size. The caller continues from the last message.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The maximum number of searches that run or wait.
-const SEARCHES_MAX: usize = 64;
+/// A read of at most this much text runs on the task's own thread, and reserves its memory afterwards. So each
+/// thread has one such read at a time that is not counted.
+const SMALL_BYTES: usize = 256 * 1024;
+/// The factor by which a read's limit grows when a page turns out to be larger.
+const GROWTH: usize = 4;
+/// A text is in memory twice while it is encoded for a client.
+const COPIES: usize = 2;
+/// The memory that a message, a change or a key needs besides its text, including its JSON fields.
+const ITEM_BYTES: usize = 400;
+/// The maximum wait for a search's turn. It leaves the client time to try another node.
+const SEARCH_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Runs one search at a time, so that searches use at most one CPU and leave the others to writes.
-pub(crate) struct Searches {
-    admitted: Semaphore,
-    running: Arc<Semaphore>,
+/// The pools that reads draw from.
+pub(crate) struct ReadPools {
+    pub(crate) responses: Arc<Pool>,
+    /// Runs one search at a time, so that searches use at most one CPU and leave the others to writes.
+    pub(crate) searches: Arc<Pool>,
 }
 
-impl Default for Searches {
-    fn default() -> Searches {
-        Searches {
-            admitted: Semaphore::new(SEARCHES_MAX),
-            running: Arc::new(Semaphore::new(1)),
+/// The memory that a read reserves for its result. The caller keeps it until the client has the result.
+#[derive(Debug)]
+pub struct ReadMemory {
+    /// A permit of [`Node::responses`](crate::Node::responses).
+    pub permit: Permit,
+    /// The maximum wait for memory. Without one, the caller must limit the number of waiting reads.
+    pub wait_max: Option<Duration>,
+}
+
+/// The result of one attempt at a read.
+pub(crate) enum Answer {
+    Found(Messages),
+    /// The read needs this many bytes, which are not available now. It holds no data, so it can wait.
+    Needs(usize),
+}
+
+impl ReadPools {
+    pub(crate) fn new(responses_bytes: usize) -> ReadPools {
+        ReadPools {
+            responses: Pool::new(responses_bytes),
+            searches: Pool::new(1),
+        }
+    }
+}
+
+impl ReadMemory {
+    /// Waits for the memory that an attempt lacked.
+    ///
+    /// # Errors
+    /// `Busy` after the maximum wait.
+    pub(crate) async fn wait_for(&mut self, bytes: usize) -> Result<(), ReadError> {
+        // The margin lets the next attempt succeed although the channel has grown meanwhile.
+        let bytes = bytes + bytes / 16;
+        match self.wait_max {
+            Some(wait_max) if !self.permit.resize_within(bytes, wait_max).await => {
+                return Err(ReadError::Busy);
+            }
+            Some(_) => {}
+            None => self.permit.resize(bytes).await,
+        }
+        Ok(())
+    }
+}
+
+impl Answer {
+    /// Resizes `memory` to fit a result, or else drops the result.
+    pub(crate) fn within(memory: Option<&mut Permit>, found: Messages) -> Answer {
+        let Some(memory) = memory else {
+            return Answer::Found(found);
+        };
+        let bytes = memory_for(&found);
+        match memory.try_resize(bytes) {
+            true => Answer::Found(found),
+            false => Answer::Needs(bytes),
         }
     }
 }
@@ -50,41 +117,141 @@ pub(crate) fn read(replica: &Replica, range: Range) -> Result<Messages, ReadErro
     answer_now(replica, &Query::Range(range), None)
 }
 
-/// Answers a query. A search runs on a blocking thread.
+/// Answers a query. With `memory`, a large result is reserved before it is read. The size of a page is not known in
+/// advance, so the page is read with a growing limit until it ends for another reason.
 ///
 /// # Errors
-/// Like [`read`], or `Busy` if too many searches are waiting.
+/// Like [`read`], or `Busy` if a search has waited too long.
 pub(crate) async fn answer(
-    searches: &Searches,
+    pools: &ReadPools,
     replica: &Arc<Replica>,
     query: &Query,
     reader: Option<&str>,
-) -> Result<Messages, ReadError> {
-    if !matches!(query, Query::Search { .. }) {
-        return answer_now(replica, query, reader);
+    memory: Option<&mut Permit>,
+) -> Result<Answer, ReadError> {
+    let mut read = Read {
+        replica,
+        query,
+        reader,
+        bytes_max: page_bytes_max(query),
+    };
+    let Some(memory) = memory else {
+        let found = read.run(pools, Share::default(), false).await?;
+        return Ok(Answer::Found(found));
+    };
+    let (page_max, state) = (read.bytes_max, snapshot_bytes(replica, query)?);
+    read.bytes_max = page_max.min(SMALL_BYTES);
+    loop {
+        let is_large = state + read.bytes_max > SMALL_BYTES;
+        let needed = COPIES * (state + read.bytes_max);
+        if is_large && needed > memory.amount() && !memory.try_resize(needed) {
+            return Ok(Answer::Needs(needed));
+        }
+        let found = read.run(pools, memory.share(), is_large).await?;
+        if read.bytes_max == page_max || page_bytes(&found) < read.bytes_max {
+            return Ok(Answer::within(Some(memory), found));
+        }
+        read.bytes_max = page_max.min(GROWTH * read.bytes_max);
     }
-    let _admitted = searches
-        .admitted
-        .try_acquire()
-        .map_err(|_| ReadError::Busy)?;
-    let running = Arc::clone(&searches.running).acquire_owned().await;
-    let (replica, query, reader) = (
-        Arc::clone(replica),
-        query.clone(),
-        reader.map(str::to_owned),
-    );
-    let searched = accord_runtime::blocking(move || {
-        // The permit is held until the work ends, even if the caller has gone.
-        let _running = running;
-        answer_now(&replica, &query, reader.as_deref())
+}
+
+/// One execution of a query.
+struct Read<'a> {
+    replica: &'a Arc<Replica>,
+    query: &'a Query,
+    reader: Option<&'a str>,
+    /// The size of the texts at which a page ends.
+    bytes_max: usize,
+}
+
+impl Read<'_> {
+    /// Runs a search or a large read on a blocking thread, where it delays no other task.
+    async fn run(
+        &self,
+        pools: &ReadPools,
+        share: Share,
+        is_large: bool,
+    ) -> Result<Messages, ReadError> {
+        let turn = match self.query {
+            Query::Search { .. } => {
+                let turn = pools.searches.take_within(share, 1, SEARCH_WAIT_MAX);
+                Some(turn.await.ok_or(ReadError::Busy)?)
+            }
+            _ if is_large => None,
+            _ => return answer_up_to(self.replica, self.query, self.reader, self.bytes_max),
+        };
+        let (replica, query) = (Arc::clone(self.replica), self.query.clone());
+        let (reader, bytes_max) = (self.reader.map(str::to_owned), self.bytes_max);
+        let found = accord_runtime::blocking(move || {
+            // The turn lasts until the work ends, even if the caller has gone.
+            let _turn = turn;
+            answer_up_to(&replica, &query, reader.as_deref(), bytes_max)
+        });
+        found.await.unwrap_or(Err(ReadError::Stopping))
+    }
+}
+
+/// Returns the size of the texts at which the query's page ends.
+fn page_bytes_max(query: &Query) -> usize {
+    match query {
+        Query::Extent | Query::State { .. } => 0,
+        Query::Replay(replay) | Query::ReplayAfterSnapshot { replay, .. } => {
+            replay.bytes_max.min(BYTES_MAX)
+        }
+        Query::Range(_) | Query::Replies { .. } | Query::Search { .. } => BYTES_MAX,
+    }
+}
+
+/// Returns the size of the state if the query reads all of it, and otherwise 0. A prefix usually selects a small part.
+fn snapshot_bytes(replica: &Replica, query: &Query) -> Result<usize, ReadError> {
+    let known = match query {
+        Query::State { prefix, .. } if prefix.is_empty() => None,
+        Query::Replay(replay) if replay.has_changes => Some(replay.after),
+        Query::ReplayAfterSnapshot { replay, state_at } => Some(replay.after.max(*state_at)),
+        _ => return Ok(0),
+    };
+    let history = History::new(&replica.rows).map_err(storage_error)?;
+    let bytes = usize::try_from(history.head().state_bytes()).unwrap_or(usize::MAX);
+    let is_needed = known.is_none_or(|known| history.needs_snapshot(known));
+    Ok(if is_needed { bytes } else { 0 })
+}
+
+/// Returns the size of the texts that count towards the limit of a page.
+fn page_bytes(found: &Messages) -> usize {
+    let messages = found.messages.iter().map(Message::text_bytes);
+    let changes = found.changes.iter().map(Change::text_bytes);
+    messages.chain(changes).sum::<usize>() - found.snapshot().map_or(0, StateSnapshot::text_bytes)
+}
+
+/// Estimates the memory of a result together with its JSON, which needs six bytes for a control character.
+fn memory_for(found: &Messages) -> usize {
+    let edits = found.changes.iter().filter_map(|it| match &it.kind {
+        ChangeKind::Edited { text, .. } | ChangeKind::Appended { text, .. } => Some(text),
+        _ => None,
     });
-    searched.await.unwrap_or(Err(ReadError::Stopping))
+    let texts = found.messages.iter().map(|it| &it.body).chain(edits);
+    let controls = |text: &Text| text.as_bytes().iter().filter(|byte| **byte < b' ').count();
+    let (keys, state) = found
+        .snapshot()
+        .map_or((0, 0), |it| (it.entries.len(), it.text_bytes()));
+    COPIES * (page_bytes(found) + state)
+        + 5 * texts.map(controls).sum::<usize>()
+        + ITEM_BYTES * (found.messages.len() + found.changes.len() + keys)
 }
 
 pub(crate) fn answer_now(
     replica: &Replica,
     query: &Query,
     reader: Option<&str>,
+) -> Result<Messages, ReadError> {
+    answer_up_to(replica, query, reader, page_bytes_max(query))
+}
+
+fn answer_up_to(
+    replica: &Replica,
+    query: &Query,
+    reader: Option<&str>,
+    bytes_max: usize,
 ) -> Result<Messages, ReadError> {
     if *query == Query::Extent {
         let head = channel::head(&replica.rows).map_err(storage_error)?;
@@ -102,7 +269,7 @@ pub(crate) fn answer_now(
             oldest: extent.oldest,
         });
     }
-    run(&history, query, reader).map_err(|error| match error {
+    run(&history, query, reader, bytes_max).map_err(|error| match error {
         // An index row is written only for an applied entry, and a read never goes below the floor.
         MachineError::Entry { log_index } => {
             storage_error(group.report_corruption(log_index, error.to_string()))
@@ -115,10 +282,11 @@ fn run(
     history: &History<'_>,
     query: &Query,
     reader: Option<&str>,
+    bytes_max: usize,
 ) -> Result<Messages, MachineError> {
     let limit = |items: usize| PageLimit {
         items: items.min(MESSAGES_MAX),
-        bytes: BYTES_MAX,
+        bytes: bytes_max,
     };
     let mut found = Messages::empty(history.head().extent());
     match *query {
@@ -166,10 +334,7 @@ fn run(
                 Query::ReplayAfterSnapshot { state_at, .. } => state_at.max(replay.after),
                 _ => replay.after,
             };
-            let limit = PageLimit {
-                bytes: replay.bytes_max.min(BYTES_MAX),
-                ..limit(replay.limit)
-            };
+            let limit = limit(replay.limit);
             let Committed {
                 through,
                 messages,

@@ -41,6 +41,7 @@ use crate::api::Channel;
 use crate::api::ReadError;
 use crate::budget::Budget;
 use crate::context::Context;
+use crate::fair::PoolUsage;
 use crate::groups::elections::Elections;
 use crate::groups::feed::heads::FeedHeads;
 use crate::groups::group::Group;
@@ -50,7 +51,7 @@ use crate::groups::group::closing::Closing;
 use crate::groups::group::host::Host;
 use crate::groups::group::lane::LaneResources;
 use crate::groups::group::sequence::Sequences;
-use crate::groups::history::Searches;
+use crate::groups::history::ReadPools;
 use crate::groups::timers::Timers;
 use crate::health::recovery::Recovery;
 use crate::witness::Witness;
@@ -62,7 +63,7 @@ pub(crate) struct Groups {
     pub(crate) ctx: Arc<Context>,
     pub(crate) registry: Registry,
     pub(crate) feeds: FeedHeads,
-    pub(crate) searches: Searches,
+    pub(crate) reads: ReadPools,
     pub(crate) timers: Arc<Timers>,
     pub(crate) elections: Arc<Elections>,
     /// The number of the directory's deletions whose groups have stopped on this node.
@@ -112,7 +113,7 @@ impl Groups {
             ctx: Arc::clone(ctx),
             registry: Registry::default(),
             feeds: FeedHeads::default(),
-            searches: Searches::default(),
+            reads: ReadPools::new(options.memory.responses),
             timers: Arc::clone(timers),
             elections: Elections::new(ctx, timers),
             deletions_stopped: watch::Sender::new(deletions),
@@ -177,7 +178,18 @@ impl Groups {
 
     /// Whether the group's replica still has to be opened while the opening queue is overloaded.
     pub(crate) fn is_opening_overloaded(&self, group: &Group) -> bool {
-        group.open_replica().is_none() && group.can_serve_locally() && self.openings.is_overloaded()
+        group.open_replica().is_none()
+            && group.can_serve_locally()
+            && self.openings.is_overloaded(group.share())
+    }
+
+    /// Returns the usage of the pools that this crate owns, by name.
+    pub(crate) fn pools(&self) -> [(&'static str, PoolUsage); 3] {
+        [
+            ("responses", self.reads.responses.usage()),
+            ("searches", self.reads.searches.usage()),
+            ("openings", self.openings.usage()),
+        ]
     }
 
     /// Records the directory's next group id. No earlier process on this disk has bootstrapped a group from

@@ -46,7 +46,10 @@ impl Groups {
         // introductions reveal that.
         self.witness.wait_for_introductions().await;
         let (turn, stored, moved) = loop {
-            let turn = self.openings.turn(group.wait_until_wanted()).await;
+            let turn = self
+                .openings
+                .turn(group.share(), group.wait_until_wanted())
+                .await;
             if ctx.is_stopping() {
                 return Err(ReadError::Stopping);
             }
@@ -108,7 +111,7 @@ impl Groups {
             may_resume,
             may_begin: id.0 >= self.bootstrapped_before.load(Ordering::Acquire),
             replicas: first_voters,
-            turn,
+            turn: Box::new(turn),
         };
         let kind = match id == DIRECTORY {
             true => Kind::Directory,

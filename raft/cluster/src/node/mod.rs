@@ -135,6 +135,12 @@ impl Node {
         self.groups().commands()
     }
 
+    /// Returns the time within which a request gets a result or an error.
+    #[must_use]
+    pub fn request_timeout(&self) -> std::time::Duration {
+        self.ctx().options.timing.request_timeout
+    }
+
     /// Returns a beat about a second from now. Periodic work shares beats, so that an idle node wakes up
     /// rarely.
     pub fn next_beat(&self) -> Instant {

@@ -27,12 +27,18 @@ use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::Server;
+use crate::fair::Permit;
+use crate::fair::Pool;
+use crate::fair::PoolUsage;
+use crate::fair::Share;
 use crate::groups::disk_space;
 use crate::groups::feed;
 use crate::groups::group::Group;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
 use crate::groups::history;
+use crate::groups::history::Answer;
+use crate::groups::history::ReadMemory;
 use crate::groups::holding;
 use crate::groups::unopened_head;
 use crate::rpc::query::QueryRequest;
@@ -162,7 +168,8 @@ impl Node {
             .await
     }
 
-    /// Answers a query from the local replica, or else from a remote one. Marks the reactions of `reader`.
+    /// Answers a query from the local replica, or else from a remote one. Marks the reactions of `reader`. It reserves
+    /// no memory, so the result must be small, or the caller must limit the number of its reads.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -173,18 +180,79 @@ impl Node {
         reader: Option<&str>,
         consistency: Consistency,
     ) -> Result<Messages, ReadError> {
-        let group = self.group(channel);
+        match self
+            .try_query(channel, &query, reader, consistency, None)
+            .await?
+        {
+            Answer::Found(found) => Ok(found),
+            Answer::Needs(_) => Err(ReadError::Busy),
+        }
+    }
+
+    /// Like [`Node::query`], but waits until `memory` holds enough for the result and its JSON.
+    ///
+    /// # Errors
+    /// `Busy` if the memory is not available in time. See also [`ReadError`].
+    pub async fn query_within(
+        &self,
+        memory: &mut ReadMemory,
+        channel: &Arc<Channel>,
+        query: Query,
+        reader: Option<&str>,
+        consistency: Consistency,
+    ) -> Result<Messages, ReadError> {
+        loop {
+            let permit = Some(&mut memory.permit);
+            match self
+                .try_query(channel, &query, reader, consistency, permit)
+                .await?
+            {
+                Answer::Found(found) => return Ok(found),
+                Answer::Needs(bytes) => memory.wait_for(bytes).await?,
+            }
+        }
+    }
+
+    /// Returns an empty reservation for [`Node::query_within`].
+    #[must_use]
+    pub fn read_memory(&self, share: Share, wait_max: Option<Duration>) -> ReadMemory {
+        ReadMemory {
+            permit: self.responses().permit(share),
+            wait_max,
+        }
+    }
+
+    /// Returns the pool of memory for responses and pages of history.
+    #[must_use]
+    pub fn responses(&self) -> &Arc<Pool> {
+        &self.groups().reads.responses
+    }
+
+    /// Returns the usage of the pools that the cluster owns, by name.
+    pub fn pools(&self) -> impl Iterator<Item = (&'static str, PoolUsage)> + use<> {
+        self.groups().pools().into_iter()
+    }
+
+    async fn try_query(
+        &self,
+        channel: &Arc<Channel>,
+        query: &Query,
+        reader: Option<&str>,
+        consistency: Consistency,
+        memory: Option<&mut Permit>,
+    ) -> Result<Answer, ReadError> {
+        let (group, pools) = (self.group(channel), &self.groups().reads);
         if self.groups().is_opening_overloaded(&group) {
             return Err(ReadError::Busy);
         }
         if let Some(replica) = group.caught_up_locally(consistency).await? {
             // The local replica may still be behind a remote read that this node has served.
             if consistency == Consistency::Linearizable || self.has_caught_up(&group, &replica) {
-                return history::answer(&self.groups().searches, &replica, &query, reader).await;
+                return history::answer(pools, &replica, query, reader, memory).await;
             }
         }
-        self.read_remote(&group, channel, query, reader, consistency)
-            .await
+        let found = self.read_remote(&group, channel, query.clone(), reader, consistency);
+        Ok(Answer::within(memory, found.await?))
     }
 
     /// Returns the channel's head.
@@ -273,8 +341,7 @@ impl Node {
             {
                 // The only replica has moved to this node meanwhile.
                 let reader = request.reader.as_deref();
-                return history::answer(&self.groups().searches, &replica, &request.query, reader)
-                    .await;
+                return history::answer_now(&replica, &request.query, reader);
             }
             if let Some(peer) = peer {
                 match request.send(&peer).await {

@@ -14,6 +14,7 @@ use uuid::Uuid;
 use super::write::Pending;
 use super::{Node, post};
 use crate::api::{Consistency, Draft, ExecuteError, Messages, Query, ReadError, WriteError};
+use crate::groups::history::ReadMemory;
 
 pub type TransactResult = Result<Transacted, ExecuteError<TransactRejection>>;
 
@@ -62,6 +63,7 @@ impl Node {
     /// See [`ReadError`].
     pub async fn state(
         &self,
+        memory: &mut ReadMemory,
         channel: &Arc<Channel>,
         prefix: &str,
         at: Pos,
@@ -70,8 +72,14 @@ impl Node {
         match self.require_level(STATE_LEVEL).await {
             Ok(()) => {
                 let prefix = prefix.to_owned();
-                self.query(channel, Query::State { prefix, at }, None, consistency)
-                    .await
+                self.query_within(
+                    memory,
+                    channel,
+                    Query::State { prefix, at },
+                    None,
+                    consistency,
+                )
+                .await
             }
             Err(WriteError::LevelTooLow { .. }) => {
                 let mut found = self

@@ -29,11 +29,11 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::Semaphore;
-use tokio::sync::watch;
 
 use super::REQUEST_HEAD_BYTES_MAX;
 use super::STALL_MAX;
 use super::slash;
+use super::slots::Occupant;
 use super::wait_to_close;
 use crate::access::Refusal;
 use crate::access::rates::ConnectionGuard;
@@ -68,10 +68,9 @@ pub async fn serve(
     app: &App,
     router: Router,
     free_slots: Arc<Semaphore>,
-    slot_wanted: watch::Receiver<()>,
+    occupant: Arc<Occupant>,
 ) {
-    let client = Arc::new(Client::default());
-    let guarded = StallGuard::new(stream, client.clone(), STALL_MAX);
+    let guarded = StallGuard::new(stream, Arc::clone(&occupant.client), STALL_MAX);
     let router = TowerToHyperService::new(router);
     let own_slot = Arc::new(Semaphore::new(1));
     let service = service_fn(|mut request: Request<Incoming>| {
@@ -98,10 +97,9 @@ pub async fn serve(
         .max_send_buf_size(streams::SEND_BUFFER_BYTES)
         .serve_connection(TokioIo::new(guarded), service);
     let mut connection = pin!(connection);
-    let is_idle = || client.check_idle() && streams.is_empty();
     let closing = async {
         tokio::select! {
-            () = wait_to_close(app, slot_wanted, is_idle) => {}
+            () = wait_to_close(app, occupant, || streams.is_empty()) => {}
             () = streams.wait_idle(app.limits.keep_alive) => {}
         }
     };

@@ -44,6 +44,7 @@ use crate::api::Channel;
 use crate::api::GroupStatus;
 use crate::api::WriteError;
 use crate::context::Context;
+use crate::fair::Share;
 use crate::groups::disk_space;
 use crate::groups::disk_space::freeing;
 use crate::rpc;
@@ -193,6 +194,11 @@ impl Group {
 
     pub(crate) fn set_recovered(&self) {
         self.recovered.store(true, Ordering::Release);
+    }
+
+    /// Returns the share of the channel's server, once the record is loaded.
+    pub(crate) fn share(&self) -> Share {
+        Share::of_server(self.record().map(|channel| &channel.server))
     }
 
     /// Returns the cached directory record.

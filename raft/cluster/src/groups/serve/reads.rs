@@ -1,6 +1,7 @@
 //! Reads a channel for a node without a replica.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use accord_machine::channel;
 use accord_storage::GroupId;
@@ -15,6 +16,8 @@ use crate::api::ReadError;
 use crate::groups::Groups;
 use crate::groups::agenda;
 use crate::groups::history;
+use crate::groups::history::Answer;
+use crate::groups::history::ReadMemory;
 use crate::rpc::agenda::AgendaRequest;
 use crate::rpc::agenda::QueryResult;
 use crate::rpc::messages::ReadRequest;
@@ -22,6 +25,8 @@ use crate::rpc::query::QueryRequest;
 
 /// The size of a state that is sent even over a congested link.
 const SMALL_STATE_BYTES_MAX: u64 = 64 << 10;
+/// The maximum wait for memory, after which the peer tries another replica.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) async fn query(
     groups: Arc<Groups>,
@@ -76,12 +81,18 @@ async fn answer(
     {
         return Err(ReadError::Busy);
     }
-    let searches = &groups.searches;
-    history::answer(
-        searches,
-        &replica,
-        &request.query,
-        request.reader.as_deref(),
-    )
-    .await
+    group.load_record();
+    let reader = request.reader.as_deref();
+    // The link's queue limits the response once it is encoded.
+    let mut memory = ReadMemory {
+        permit: groups.reads.responses.permit(group.share()),
+        wait_max: Some(MEMORY_WAIT_MAX),
+    };
+    loop {
+        let permit = Some(&mut memory.permit);
+        match history::answer(&groups.reads, &replica, &request.query, reader, permit).await? {
+            Answer::Found(found) => return Ok(found),
+            Answer::Needs(bytes) => memory.wait_for(bytes).await?,
+        }
+    }
 }

@@ -65,7 +65,8 @@ pub(super) async fn read(
     prefix: &str,
     consistency: Consistency,
 ) -> Option<StateSnapshot> {
-    let found = node.state(channel, prefix, Pos::default(), consistency);
+    let mut memory = node.read_memory(accord_raft::Share::default(), None);
+    let found = node.state(&mut memory, channel, prefix, Pos::default(), consistency);
     found.await.ok()?.snapshot().cloned()
 }
 

@@ -70,7 +70,8 @@ impl History<'_> {
 
     /// Whether single changes cannot update a copy of the state at `known`. Either a later deletion is forgotten,
     /// or their positions may precede the oldest message, and a client could not resume from there.
-    pub(in crate::channel) fn needs_snapshot(&self, known: Pos) -> bool {
+    #[must_use]
+    pub fn needs_snapshot(&self, known: Pos) -> bool {
         let totals = self.head.state;
         let is_trimmed = known.seq + 1 < self.head.oldest();
         known < totals.forgotten_at || is_trimmed && known < totals.changed_at

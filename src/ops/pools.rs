@@ -1,0 +1,62 @@
+//! The node's resources for clients that servers and users share fairly (docs/adr/0050). The cluster owns the others:
+//! see [`Node::pools`](accord_raft::Node::pools).
+
+use std::sync::Arc;
+
+use accord_raft::Pool;
+use accord_raft::PoolUsage;
+use accord_raft::capacity_for_one_user;
+
+use crate::config::memory::MemoryLimits;
+
+/// The number of reads that start in one pass of the scheduler. A page of history takes up to 0.3 ms, so they delay
+/// other tasks by a few milliseconds at most.
+const READS_MAX: usize = 16;
+/// The number of joins that run at once. More would only lengthen the scheduler's queue, in which the cluster's own
+/// checks wait too.
+const JOINS_MAX: usize = 64;
+/// The number of changes to the directory that this node has in flight. Every node applies them one after another,
+/// and a check of rights may have to wait for that.
+const DIRECTORY_WRITES_MAX: usize = 128;
+/// The number of event streams that one user can open: half of the limit on HTTP connections.
+const EVENT_STREAMS_MAX: usize = 2_048;
+
+pub struct Pools {
+    /// Paces reads, upgrades to a WebSocket, and the pages of replays.
+    pub reads: Arc<Pool>,
+    /// Paces the joins of multiplexed sockets.
+    pub joins: Arc<Pool>,
+    /// The channels that multiplexed sockets have joined, or watch for unread counts.
+    pub joined: Arc<Pool>,
+    pub event_streams: Arc<Pool>,
+    pub directory_writes: Arc<Pool>,
+    /// The bytes of large request bodies. They count as commands too, and this pool keeps slow uploads from taking all
+    /// the memory for those.
+    pub uploads: Arc<Pool>,
+}
+
+impl Pools {
+    pub fn new(memory: &MemoryLimits) -> Pools {
+        Pools {
+            reads: Pool::new(READS_MAX),
+            joins: Pool::new(JOINS_MAX),
+            joined: Pool::new(memory.joins),
+            event_streams: Pool::new(capacity_for_one_user(EVENT_STREAMS_MAX)),
+            directory_writes: Pool::new(DIRECTORY_WRITES_MAX),
+            uploads: Pool::new(memory.store.commands / 2),
+        }
+    }
+
+    /// Returns the usage of each pool, by name.
+    pub fn usage(&self) -> impl Iterator<Item = (&'static str, PoolUsage)> {
+        let pools = [
+            ("reads", &self.reads),
+            ("joins", &self.joins),
+            ("joined", &self.joined),
+            ("event_streams", &self.event_streams),
+            ("directory_writes", &self.directory_writes),
+            ("uploads", &self.uploads),
+        ];
+        pools.into_iter().map(|(name, pool)| (name, pool.usage()))
+    }
+}
