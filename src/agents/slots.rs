@@ -406,6 +406,7 @@ mod tests {
             assert_eq!(started(&mut slots).len(), running);
             assert!(slots.due(id(10_002), of_server(2), 1, ()));
             if running == concurrency {
+                assert_eq!(slots.next(), None);
                 slots.ended(id(0));
             }
             assert_eq!(started(&mut slots), [id(10_002)]);

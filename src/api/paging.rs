@@ -118,7 +118,7 @@ pub fn stream<T, C, F>(
 ) -> Result<Response, ReadError>
 where
     T: Send + 'static,
-    C: Send + 'static,
+    C: Clone + Send + 'static,
     F: Future<Output = Result<(Vec<T>, Option<C>), ReadError>> + Send + 'static,
 {
     let mut out = vec![b'['];
@@ -134,19 +134,25 @@ where
             let Some(cursor) = cursor else {
                 return Ok::<_, ReadError>(None);
             };
-            let (items, next) = read(cursor).await?;
-            let mut out = Vec::new();
-            if !items.is_empty() {
-                out.push(b',');
-                write_items(&mut out, items, write);
+            loop {
+                let (items, next) = read(cursor.clone()).await?;
+                let mut out = Vec::new();
+                if !items.is_empty() {
+                    out.push(b',');
+                    write_items(&mut out, items, write);
+                }
+                if next.is_none() {
+                    out.extend_from_slice(b"]\n");
+                }
+                let bytes = out.len();
+                if memory.try_resize(bytes) {
+                    // One long list must not keep the thread from other tasks.
+                    tokio::task::yield_now().await;
+                    return Ok(Some((out, (next, memory))));
+                }
+                drop(out);
+                memory.resize(bytes).await;
             }
-            if next.is_none() {
-                out.extend_from_slice(b"]\n");
-            }
-            memory.force_resize(out.len());
-            // One long list must not keep the thread from other tasks.
-            tokio::task::yield_now().await;
-            Ok(Some((out, (next, memory))))
         }
     });
     let chunks = stream::iter([Ok(out)]).chain(rest);

@@ -38,6 +38,8 @@ const EARLIEST_MS: u64 = 946_684_800_000;
 const PER_USER_MAX: usize = 50;
 /// The number of messages read at a time while filtering by author.
 const SCAN_PAGE: usize = 50;
+/// The size of the texts at which a page ends.
+const PAGE_BYTES_MAX: usize = 4 << 20;
 
 const TOO_MANY_SCHEDULED: Kind = Kind::new(
     "too-many-scheduled",
@@ -170,18 +172,28 @@ impl Schedule<'_> {
         mut after: Option<ScheduledCursor>,
         limit: usize,
     ) -> Result<Page, ReadError> {
-        let mut own = Vec::new();
+        let (mut own, mut bytes) = (Vec::new(), 0);
+        let mut memory = self
+            .app
+            .node
+            .responses()
+            .permit(self.caller.share(self.scope));
         loop {
             let (page, next) = self
                 .app
                 .node
                 .scheduled(&self.channel, consistency, after, SCAN_PAGE)
                 .await?;
-            own.extend(
-                page.into_iter()
-                    .filter(|message| authors.include(&message.username)),
-            );
-            if own.len() > limit {
+            for message in page.into_iter().filter(|it| authors.include(&it.username)) {
+                bytes += message.body.len() + message.data.as_ref().map_or(0, String::len);
+                own.push(message);
+            }
+            if !memory.resize_or_refuse(bytes) {
+                return Err(ReadError::Busy);
+            }
+            // The limit of a user is checked by counting one page.
+            let is_large = bytes >= PAGE_BYTES_MAX && own.len() > PER_USER_MAX && next.is_some();
+            if own.len() > limit || is_large {
                 own.truncate(limit);
                 let next = own.last().map(|last| ScheduledCursor {
                     deliver_at_ms: last.deliver_at_ms,

@@ -140,6 +140,11 @@ impl Group {
         self.shared().id
     }
 
+    /// See [`Store::is_over_hard_limit`](crate::Store::is_over_hard_limit).
+    pub fn is_store_over_hard_limit(&self) -> bool {
+        self.shared().core.queue.is_over_hard_limit()
+    }
+
     /// Returns whether the group has no vote, no log and no applied entry.
     pub fn is_pristine(&self) -> bool {
         self.shared().mem().is_pristine()

@@ -2,8 +2,9 @@
 
 use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, Consistency, wait_until};
 use futures_util::future::{join_all, try_join_all};
-use serde_json::json;
+use serde_json::{Value, json};
 
+use crate::changes::{connect, get};
 use crate::support::{SOON, assert_problem, options, run, started};
 
 /// What a node is configured to have; an eighth of it is for messages on their way.
@@ -130,5 +131,60 @@ fn a_request_that_there_is_no_memory_for_is_refused() {
         })
         .await
         .unwrap();
+    });
+}
+
+/// The end of a stream is a few bytes in the log, and rewrites the whole text. Node 3 applies all ends when it returns.
+#[test]
+fn small_commands_with_large_effects_are_applied_within_the_memory_limit() {
+    const STREAMS: u64 = 100;
+    const PIECES: u64 = 63;
+    run(600, async {
+        let limit = 256 << 20;
+        let cluster = cluster(limit, "[timing]\nrequest_timeout_ms = 30000\n").await;
+        let api = cluster.api(1);
+        let channel = api.new_channel().await.unwrap();
+        let (mut socket, _) = connect(&api, &channel, "username=ann&receive=false").await;
+        let append = |seq, index, text: &str| json!({"type": "append", "seq": seq, "index": index, "text": text, "end": index == PIECES});
+        let mut send_all = async |frames: Vec<Value>| {
+            for frame in &frames {
+                socket.send_json(frame).await.unwrap();
+            }
+            for _ in &frames {
+                assert_eq!(socket.frame().await.unwrap().raw["type"], "ack");
+            }
+        };
+        let piece = "x".repeat(16_000);
+        for seq in 1..=STREAMS {
+            send_all(vec![json!({"type": "send", "streaming": true})]).await;
+            send_all(
+                (0..PIECES)
+                    .map(|index| append(seq, index, &piece))
+                    .collect(),
+            )
+            .await;
+        }
+        let last = format!("messages/{STREAMS}");
+        get(&cluster.api(3), &channel, &last).await;
+        cluster.kill(3).unwrap();
+        send_all((1..=STREAMS).map(|seq| append(seq, PIECES, "")).collect()).await;
+        cluster.restart(3).await.unwrap();
+        let target = format!("{}/{STREAMS}?consistency=stale", channel.messages());
+        let has_ended = wait_until("the last end on node 3", SOON, || async {
+            let message = cluster
+                .api(3)
+                .get(&target)
+                .await
+                .and_then(|it| it.json::<Value>());
+            let message = message.map_err(|error| error.to_string())?;
+            let is_whole =
+                message["message"].as_str().map(str::len) == Some(PIECES as usize * piece.len());
+            (is_whole && message["streaming"] != true)
+                .then_some(())
+                .ok_or_else(String::new)
+        });
+        has_ended.await.unwrap();
+        let peaks = [1, 2, 3].map(|node| peak_bytes(&cluster, node));
+        assert!(peaks.iter().all(|peak| *peak < limit), "{peaks:?}");
     });
 }

@@ -24,7 +24,10 @@ async fn cluster(options: ClusterOptions, memory_bytes: usize) -> Cluster {
 async fn fill_state(api: &Api, channel: &ChannelRef) {
     let keys: Vec<String> = (0..KEYS).map(|key| format!("shape/{key}")).collect();
     for keys in keys.chunks(50) {
-        let set: Value = keys.iter().map(|key| (key.clone(), "x".repeat(1_000))).collect();
+        let set: Value = keys
+            .iter()
+            .map(|key| (key.clone(), "x".repeat(1_000)))
+            .collect();
         transact(api, channel, json!({ "set": set })).await;
     }
 }
@@ -44,7 +47,8 @@ async fn pool(api: &Api, figure: &str, pool: &str) -> f64 {
 }
 
 async fn wait_for(api: &Api, figure: &str, name: &str, is_reached: impl Fn(f64) -> bool) {
-    let reached = wait_until(&format!("{figure} of {name}"), SOON, || async {
+    let what = format!("{figure} of {name}");
+    let reached = wait_until(&what, SOON, || async {
         let value = pool(api, figure, name).await;
         is_reached(value).then_some(()).ok_or(value.to_string())
     });

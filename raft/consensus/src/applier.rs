@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use accord_machine::AgendaSummary;
 use accord_machine::Applied;
@@ -41,6 +42,10 @@ use crate::write_trace::Step;
 
 /// The approximate disk space of a queued review and of the request ids in its entry.
 const REVIEW_BYTES: u64 = 128;
+/// The size of the rows after which a write takes no further entry. Small entries can produce large rows.
+pub(crate) const WRITE_BYTES_MAX: usize = 4 << 20;
+/// The delay before [`Applier::must_wait`] is checked again. The store needs about this long for a large batch.
+pub(crate) const STORE_POLL: Duration = Duration::from_millis(5);
 
 /// How far this replica has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -180,12 +185,22 @@ impl Applier {
         &self.group
     }
 
-    /// Applies entries, at least one, and hands their rows to the store, with the row of a `membership` among them.
+    /// Whether these entries may produce large rows while the store's queue is full. Many channels could otherwise
+    /// add theirs at once. Other entries never wait, because their rows are no larger than they are.
+    pub(crate) fn must_wait<'a>(&self, mut payloads: impl Iterator<Item = &'a Bytes>) -> bool {
+        self.kind == Kind::Channel
+            && self.group.is_store_over_hard_limit()
+            && payloads.any(|payload| is_batch(payload) && channel::has_stream_rewrites(payload))
+    }
+
+    /// Applies entries, at least one, until their rows reach `bytes_max`. The others stay in the iterator. Hands the
+    /// rows to the store, with the row of a `membership` in the first entry.
     /// The next entries must wait for `done`, when these rows can be read, and for [`Applier::publish_progress`].
     pub(crate) fn apply<R: Respond>(
         &mut self,
         entries: impl IntoIterator<Item = (storage::Entry, Option<R>)>,
         membership: Option<Write>,
+        bytes_max: usize,
         done: storage::Done,
     ) -> io::Result<()> {
         let rows = self.rows.clone();
@@ -212,6 +227,9 @@ impl Applier {
                 responder.respond(responses);
             }
             last = Some(entry.log_id);
+            if overlay.bytes() >= bytes_max {
+                break;
+            }
         }
         self.commits.announce();
         self.may_raise_format =

@@ -64,6 +64,8 @@ struct Locked {
     /// Empty between events; kept so that an event allocates no list.
     actions: Vec<Action>,
     applier: Applier,
+    /// The entries of the core's current apply that wait for the store. For the core, they are all one step.
+    backlog: Vec<storage::Entry>,
     /// The responders of unapplied proposals, with their indexes, in log order.
     responders: VecDeque<(u64, Responder)>,
     /// Dropped if the campaign is lost.
@@ -96,6 +98,7 @@ impl Driver {
                 core,
                 actions: Vec::new(),
                 applier: parts.load_applier()?,
+                backlog: Vec::new(),
                 responders: VecDeque::new(),
                 elected: None,
             }),
@@ -263,6 +266,7 @@ impl Driver {
 
     fn end_locked(&self, mut locked: MutexGuard<'_, Locked>) {
         locked.core.end();
+        locked.backlog = Vec::new();
         locked.elected = None;
         let responders = std::mem::take(&mut locked.responders);
         drop(locked);

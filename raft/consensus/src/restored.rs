@@ -57,7 +57,7 @@ impl Replay {
         }
         group.append(entries.clone(), done());
         let entries = entries.into_iter().map(|entry| (entry, None::<Responder>));
-        self.0.apply(entries, None, done())
+        self.0.apply(entries, None, usize::MAX, done())
     }
 }
 

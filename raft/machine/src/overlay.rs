@@ -12,6 +12,9 @@ use bytes::Bytes;
 
 use super::{Row, View, ViewError};
 
+/// The memory of a buffered write besides its key and value.
+const WRITE_BYTES: usize = 96;
+
 /// The buffered writes to one table. `None` marks a deleted row.
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
@@ -20,6 +23,7 @@ pub struct Overlay<'a> {
     below: &'a dyn View,
     state: Changes,
     index: Changes,
+    bytes: usize,
 }
 
 impl<'a> Overlay<'a> {
@@ -30,17 +34,26 @@ impl<'a> Overlay<'a> {
             below,
             state: Changes::new(),
             index: Changes::new(),
+            bytes: 0,
         }
     }
 
     /// Sets a row.
     pub fn put(&mut self, table: Table, key: Vec<u8>, value: Vec<u8>) {
+        self.bytes += WRITE_BYTES + key.len() + value.len();
         self.changes_mut(table).insert(key, Some(value));
     }
 
     /// Deletes a row, if it exists.
     pub fn delete(&mut self, table: Table, key: Vec<u8>) {
+        self.bytes += WRITE_BYTES + key.len();
         self.changes_mut(table).insert(key, None);
+    }
+
+    /// Returns an upper bound on the memory of the writes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Returns whether the overlay has no writes.

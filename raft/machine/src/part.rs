@@ -69,6 +69,11 @@ impl EncodedCommand {
         Some(codec::decode_first(&self.0).ok()?.0)
     }
 
+    /// Returns the position of the command's variant in its enum.
+    pub(crate) fn tag(&self) -> Option<u8> {
+        self.0.first().copied()
+    }
+
     /// Returns the encoded size.
     #[must_use]
     pub fn bytes_len(&self) -> usize {

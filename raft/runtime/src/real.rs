@@ -3,7 +3,6 @@
 use std::net;
 use std::os::fd::AsFd;
 
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
@@ -23,21 +22,6 @@ pub fn fresh_id() -> Uuid {
 /// Runs `work` on a thread that may block on disk I/O.
 pub fn blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
     tokio::task::spawn_blocking(work)
-}
-
-/// Sends `items` to `sender` from a blocking thread, since the iterator may read from disk. Stops when the
-/// receiver is dropped.
-pub fn feed<T: Send + 'static>(
-    sender: mpsc::Sender<T>,
-    items: impl Iterator<Item = T> + Send + 'static,
-) {
-    tokio::task::spawn_blocking(move || {
-        for item in items {
-            if sender.blocking_send(item).is_err() {
-                return;
-            }
-        }
-    });
 }
 
 /// Duplicates the socket for direct writes. They never block, since the handle shares Tokio's non-blocking

@@ -2,7 +2,6 @@
 
 use std::net;
 
-use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use uuid::Builder;
 use uuid::Uuid;
@@ -31,19 +30,6 @@ pub fn fresh_id() -> Uuid {
 /// Runs `work` as an ordinary task, since a simulated disk never blocks.
 pub fn blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
     tokio::spawn(async move { work() })
-}
-
-pub fn feed<T: Send + 'static>(
-    sender: mpsc::Sender<T>,
-    items: impl Iterator<Item = T> + Send + 'static,
-) {
-    tokio::spawn(async move {
-        for item in items {
-            if sender.send(item).await.is_err() {
-                return;
-            }
-        }
-    });
 }
 
 /// Returns `None`: a simulated connection cannot be duplicated.

@@ -14,6 +14,8 @@ use bytes::Bytes;
 
 use super::Driver;
 use super::Locked;
+use crate::applier::STORE_POLL;
+use crate::applier::WRITE_BYTES_MAX;
 use crate::applier::spawn_deferred;
 use crate::core::Action;
 use crate::core::Core;
@@ -236,8 +238,15 @@ impl Driver {
 
     fn apply(self: &Arc<Self>, entries: Vec<storage::Entry>, locked: &mut Locked) {
         self.purge(&locked.core);
-        let responders = &mut locked.responders;
-        let entries = entries.into_iter().map(|entry| {
+        if locked
+            .applier
+            .must_wait(entries.iter().map(|it| &it.payload))
+        {
+            locked.backlog = entries;
+            return self.apply_backlog(Some(STORE_POLL));
+        }
+        let (mut entries, responders) = (entries.into_iter(), &mut locked.responders);
+        let some = entries.by_ref().map(|entry| {
             let responder = match responders.front() {
                 Some((index, _)) if *index == entry.log_id.index => responders.pop_front(),
                 _ => None,
@@ -245,14 +254,39 @@ impl Driver {
             (entry, responder.map(|(_, responder)| responder))
         });
         let done = self.when_written(|driver| {
+            let mut locked = driver.lock();
+            if !locked.backlog.is_empty() {
+                locked.applier.publish_progress();
+                return driver.apply_backlog(None);
+            }
             // After the end, full Raft publishes these rows.
-            if let Ok(mut locked) = driver.run(driver.lock(), Event::Applied) {
+            if let Ok(mut locked) = driver.run(locked, Event::Applied) {
                 locked.applier.publish_progress();
             }
         });
-        if let Err(error) = locked.applier.apply(entries, None, done) {
+        if let Err(error) = locked.applier.apply(some, None, WRITE_BYTES_MAX, done) {
             self.stop_node(&error);
         }
+        if entries.len() > 0 {
+            locked.backlog = entries.collect();
+        }
+    }
+
+    /// Continues the current apply in a task, unless the fast path ends first.
+    fn apply_backlog(self: &Arc<Self>, delay: Option<Duration>) {
+        let driver = Arc::downgrade(self);
+        self.spawn(async move {
+            if let Some(delay) = delay {
+                pause(delay).await;
+            }
+            if let Some(driver) = driver.upgrade() {
+                let mut locked = driver.lock();
+                let entries = std::mem::take(&mut locked.backlog);
+                if !entries.is_empty() {
+                    driver.apply(entries, &mut locked);
+                }
+            }
+        });
     }
 
     /// Shortens the log once it holds much more than it should, but keeps what lagging followers lack.

@@ -10,7 +10,6 @@ use accord_transport::Peer;
 use accord_transport::Traffic;
 use bytes::Bytes;
 use openraft::type_config::alias::SnapshotOf;
-use tokio::sync::mpsc;
 
 use super::types;
 use super::types::SnapshotMeta;
@@ -24,8 +23,6 @@ use crate::wire;
 
 /// Bytes of one chunk: large enough to keep the follower's disk busy.
 const CHUNK_BYTES_MAX: usize = 512 * 1024;
-/// Chunks read ahead of the link.
-const CHUNKS_AHEAD_MAX: usize = 2;
 
 /// What openraft passes around as "the snapshot".
 pub enum SnapshotData {
@@ -71,32 +68,34 @@ pub async fn send_snapshot(
     // A busy group purges its log during a slow transfer, so another snapshot follows. If that one were throttled
     // too, the replica might never catch up.
     let first_missing = have.applied_index.map_or(0, |index| index + 1);
-    let mut chunks = read_chunks(
-        view,
-        storage::HeldData {
-            applied_index: have.applied_index,
-            index_after: have.index_after,
-        },
-    );
+    let held = storage::HeldData {
+        applied_index: have.applied_index,
+        index_after: have.index_after,
+    };
+    let mut chunks = view.chunks(held, CHUNK_BYTES_MAX);
     let mut number = 0;
-    while let Some(chunk) = chunks.recv().await {
-        let chunk = chunk.map_err(|error| SendError::Storage(error.to_string()))?;
+    loop {
+        // Read only when the link has room, or each of many transfers would keep a chunk in memory.
+        let turn = peer.acquire_bulk_permit().await;
+        let Some((chunk, rest)) = read_chunk(chunks).await? else {
+            break;
+        };
+        chunks = rest;
         let header = wire::SnapshotChunk {
             group,
             transfer,
             number,
         };
-        copies.pace(peer.node(), first_missing, chunk.len()).await;
-        let parts = wire::encode_parts(&header, chunk);
-        let turn = peer.acquire_bulk_permit().await;
+        let bytes = chunk.len();
         let call = peer.call_parts(
             Traffic::Bulk(group),
             kind::SNAPSHOT_CHUNK,
-            &parts,
+            &wire::encode_parts(&header, chunk),
             REPLICATION_DEADLINE,
         );
         drop(turn);
         call.await?;
+        copies.pace(peer.node(), first_missing, bytes).await;
         number += 1;
     }
     let end = wire::encode(&wire::SnapshotEnd {
@@ -115,14 +114,16 @@ pub async fn send_snapshot(
     Ok(vote.into())
 }
 
-/// Reads on a thread of its own: the rows may have to come from the disk.
-fn read_chunks(
-    view: storage::Snapshot,
-    have: storage::HeldData,
-) -> mpsc::Receiver<Result<Bytes, storage::Error>> {
-    let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD_MAX);
-    accord_runtime::feed(sender, view.chunks(have, CHUNK_BYTES_MAX));
-    receiver
+/// Reads on a blocking thread, because the rows may have to come from the disk.
+async fn read_chunk(
+    mut chunks: storage::Chunks,
+) -> Result<Option<(Bytes, storage::Chunks)>, SendError> {
+    let read = accord_runtime::blocking(move || Some(chunks.next()?.map(|chunk| (chunk, chunks))));
+    let read = read
+        .await
+        .map_err(|error| SendError::Storage(error.to_string()))?;
+    read.transpose()
+        .map_err(|error| SendError::Storage(error.to_string()))
 }
 
 pub fn meta(last: Option<types::LogId>, membership: &[u8]) -> io::Result<SnapshotMeta> {
@@ -139,10 +140,11 @@ pub async fn stage(
     view: storage::Snapshot,
 ) -> io::Result<storage::Install> {
     let mut install = group.install().map_err(io::Error::other)?;
-    let mut chunks = read_chunks(view, group.have().map_err(io::Error::other)?);
-    while let Some(chunk) = chunks.recv().await {
+    let mut chunks = view.chunks(group.have().map_err(io::Error::other)?, CHUNK_BYTES_MAX);
+    while let Some((chunk, rest)) = read_chunk(chunks).await.map_err(io::Error::other)? {
+        chunks = rest;
         let (done, written) = completion();
-        install.chunk(&chunk.map_err(io::Error::other)?, done);
+        install.chunk(&chunk, done);
         written.wait().await?;
     }
     Ok(install)

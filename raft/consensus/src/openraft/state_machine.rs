@@ -1,7 +1,9 @@
 //! openraft's state machine: the [`Applier`], with the membership and snapshots.
 
+use std::collections::VecDeque;
 use std::io;
 
+use accord_runtime::pause;
 use futures_util::Stream;
 use futures_util::StreamExt;
 use openraft::EntryPayload;
@@ -21,6 +23,8 @@ use super::types::SnapshotMeta;
 use super::types::StoredMembership;
 use super::types::TypeConfig;
 use crate::applier::Applier;
+use crate::applier::STORE_POLL;
+use crate::applier::WRITE_BYTES_MAX;
 use crate::payload::ENTRIES_PER_WRITE_MAX;
 use crate::proposal::Respond;
 use crate::proposal::Responses;
@@ -50,21 +54,39 @@ impl StateMachine {
     }
 
     async fn apply_some(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
-        let mut row = None;
-        for (entry, _) in &entries {
-            if let EntryPayload::Membership(membership) = &entry.payload {
-                self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-                row = Some(membership::row(&self.membership));
+        let stored = |(entry, responder): EntryResponder<TypeConfig>| {
+            let membership = match &entry.payload {
+                EntryPayload::Membership(membership) => Some(StoredMembership::new(
+                    Some(entry.log_id),
+                    membership.clone(),
+                )),
+                _ => None,
+            };
+            (types::stored_entry(entry), responder, membership)
+        };
+        let mut entries: VecDeque<_> = entries.into_iter().map(stored).collect();
+        while let Some((_, _, membership)) = entries.front_mut() {
+            // A membership is the first entry of its write, so that its row is stored with it wherever the write ends.
+            let row = membership.take().map(|membership| {
+                self.membership = membership;
+                membership::row(&self.membership)
+            });
+            while self
+                .applier
+                .must_wait(entries.iter().map(|it| &it.0.payload))
+            {
+                pause(STORE_POLL).await;
             }
+            let some = std::iter::from_fn(|| {
+                entries.front().filter(|it| it.2.is_none())?;
+                entries.pop_front().map(|it| (it.0, it.1))
+            });
+            let (done, written) = completion();
+            self.applier.apply(some, row, WRITE_BYTES_MAX, done)?;
+            // The machine reads rows from the store, so the next entries must find these there.
+            written.wait().await?;
+            self.applier.publish_progress();
         }
-        let entries = entries
-            .into_iter()
-            .map(|(entry, responder)| (types::stored_entry(entry), responder));
-        let (done, written) = completion();
-        self.applier.apply(entries, row, done)?;
-        // The machine reads rows from the store, so the next entries must find these there.
-        written.wait().await?;
-        self.applier.publish_progress();
         Ok(())
     }
 

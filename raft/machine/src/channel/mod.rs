@@ -31,6 +31,7 @@ mod ops;
 pub mod planted;
 mod replay;
 mod restore;
+mod rewrites;
 mod search;
 mod stored_results;
 #[cfg(test)]
@@ -69,6 +70,7 @@ pub use message::{Change, ChangeKind, Committed, Details, Event, Message, Reacti
 pub use ops::*;
 pub use replay::Included;
 pub use restore::adapt_restored;
+pub use rewrites::{has_stream_rewrites, may_rewrite_stream};
 pub use search::SEARCH_SCAN_MAX;
 pub use values::{
     InvalidTransaction, STATE_BYTES_MAX, STATE_KEY_BYTES_MAX, STATE_KEYS_MAX, StateEntry,

@@ -35,6 +35,7 @@ use crate::api::Consistency;
 use crate::api::ExecuteError;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::budget::memory_of;
 use crate::groups::Groups;
 use crate::groups::agenda;
 use crate::groups::group::Group;
@@ -209,11 +210,20 @@ async fn deliver(
     let mut delivered = DeliveryProgress::default();
     let mut full = JobLimits::default();
     let mut is_known = true;
+    let mut memory = groups.reads.responses.permit(group.share());
     loop {
         let now_ms = clocks.now_ms();
         let after = delivered.up_to;
         let due = channel::scheduled_until(&replica.rows, after, now_ms, DELIVERIES_MAX);
         let mut due = due.map_err(storage_error)?;
+        let size = |row: &ScheduledRow| row.body.len() + row.data.as_ref().map_or(0, String::len);
+        let bytes = memory_of(due.iter().map(|(_, row)| size(row)).sum());
+        // Many channels can be due at once. One that lacks the memory waits without its messages.
+        if !due.is_empty() && !memory.try_resize(bytes) {
+            drop(due);
+            memory.resize(bytes).await;
+            continue;
+        }
         let Some((id, last)) = due.last() else {
             delivered.is_all = is_known;
             return Ok(delivered);

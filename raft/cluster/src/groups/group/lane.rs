@@ -315,7 +315,7 @@ pub(crate) fn start(group: &GroupHandle, lane_resources: &LaneResources) -> Lane
         group: group.downgrade(),
         messages: receiver,
         to_self: sender.downgrade(),
-        outbox: Outbox::new(session),
+        outbox: Outbox::new(session, group.id != accord_machine::DIRECTORY),
         admission: Admission::new(&lane_resources.gates),
         request_timeout: ctx.options.timing.request_timeout,
         parts: VecDeque::new(),

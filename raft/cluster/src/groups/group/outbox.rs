@@ -31,6 +31,7 @@ use accord_machine::PART_HEADER_BYTES;
 use accord_machine::PartBuilder;
 use accord_machine::Response;
 use accord_machine::SessionId;
+use accord_machine::channel;
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -42,6 +43,9 @@ use super::gate::Demand;
 pub(crate) const PARTS_IN_FLIGHT_MAX: usize = KEPT_PARTS_MAX as usize;
 /// The time for which a part with an unknown result is retried before its session is abandoned.
 pub(crate) const ABANDON_AFTER: Duration = Duration::from_secs(30);
+/// The maximum number of commands in flight that may rewrite a stream. Each is small, but can write a megabyte, and
+/// every replica applies a whole entry in memory.
+const REWRITES_MAX: usize = 4;
 
 /// A pending command and its response channel.
 #[derive(Debug)]
@@ -109,6 +113,8 @@ struct InFlightPart<R> {
     may_be_logged: bool,
     /// The epoch of the attempt in flight, if there is one.
     in_flight_epoch: Option<u64>,
+    /// The number of its commands that may rewrite a stream.
+    rewrites: usize,
     since: Instant,
 }
 
@@ -119,6 +125,7 @@ pub(crate) struct Outbox<R> {
     next_ordinal: u64,
     /// Whether new parts ask the group to store their results.
     keeps_results: bool,
+    is_channel: bool,
     /// Incremented whenever all parts are resent. A late response from an older epoch still counts as a
     /// result, but triggers no retry.
     epoch: u64,
@@ -131,12 +138,13 @@ pub(crate) struct Outbox<R> {
 pub(crate) type Completions<R> = Vec<(R, CommandOutcome)>;
 
 impl<R> Outbox<R> {
-    pub(crate) fn new(session: SessionId) -> Self {
+    pub(crate) fn new(session: SessionId, is_channel: bool) -> Self {
         Outbox {
             session,
             next_number: 1,
             next_ordinal: 0,
             keeps_results: false,
+            is_channel,
             epoch: 0,
             stalled: false,
             waiting: VecDeque::new(),
@@ -181,7 +189,7 @@ impl<R> Outbox<R> {
     /// Whether [`Outbox::next`] would build a new part.
     pub(crate) fn has_new_part(&self) -> bool {
         !self.stalled
-            && !self.waiting.is_empty()
+            && self.may_take_first()
             && self.kept_parts().is_some()
             && self
                 .flights
@@ -373,6 +381,20 @@ impl<R> Outbox<R> {
         found.filter(|_| ticket.session == self.session)
     }
 
+    /// Whether a command is waiting, and the limit on rewrites lets it go into a part.
+    fn may_take_first(&self) -> bool {
+        let first = self.waiting.front();
+        first.is_some_and(|draft| !self.is_rewrite(draft) || self.rewrites_left() > 0)
+    }
+
+    fn is_rewrite(&self, draft: &PendingCommand<R>) -> bool {
+        self.is_channel && channel::may_rewrite_stream(&draft.command)
+    }
+
+    fn rewrites_left(&self) -> usize {
+        REWRITES_MAX - self.flights.iter().map(|it| it.rewrites).sum::<usize>()
+    }
+
     /// Counts the parts from the oldest unanswered one through a new one. Returns `None` if they are too many.
     fn kept_parts(&self) -> Option<u8> {
         let oldest = self
@@ -384,12 +406,19 @@ impl<R> Outbox<R> {
     }
 
     fn build_part(&mut self, now: Instant, bytes_max: usize) -> Option<usize> {
-        let kept_parts = self.kept_parts().filter(|_| !self.waiting.is_empty())?;
+        let kept_parts = self.kept_parts().filter(|_| self.may_take_first())?;
         let first = self.next_number;
         let (mut count, mut bytes) = (0, 0);
+        let (mut rewrites, rewrites_max) = (0, self.rewrites_left());
         for draft in self.waiting.iter().take(COMMANDS_PER_PART_MAX) {
             if count > 0 && PART_HEADER_BYTES + bytes + draft.command.bytes_len() > bytes_max {
                 break;
+            }
+            if self.is_rewrite(draft) {
+                if rewrites == rewrites_max {
+                    break;
+                }
+                rewrites += 1;
             }
             (count, bytes) = (count + 1, bytes + draft.command.bytes_len());
         }
@@ -424,6 +453,7 @@ impl<R> Outbox<R> {
             drafts,
             may_be_logged: false,
             in_flight_epoch: None,
+            rewrites,
             since: now,
         });
         self.next_ordinal += 1;
@@ -629,7 +659,7 @@ mod tests {
 
     fn outbox(drafts: u64) -> (Outbox<u64>, Instant) {
         let now = Instant::now();
-        let mut outbox = Outbox::new(session(1));
+        let mut outbox = Outbox::new(session(1), true);
         for number in 0..drafts {
             outbox.push(draft(number, now + WAIT));
         }
@@ -667,6 +697,28 @@ mod tests {
         let answers = outbox.complete_attempt(sending.ticket, done(3), above);
         assert_eq!(answers.len(), 3);
         assert_eq!(outbox.next_deadline(), None);
+    }
+
+    #[test]
+    fn few_rewrites_of_streams_are_in_flight_and_the_order_holds() {
+        let (mut outbox, now) = outbox(1);
+        for seq in 1..=6 {
+            outbox.push(PendingCommand {
+                command: EncodedCommand::new(&Command::ExpireStream(channel::ExpireStream { seq })),
+                ..draft(seq, now + WAIT)
+            });
+        }
+        outbox.push(draft(7, now + WAIT));
+        let first = outbox.next(now, usize::MAX).unwrap();
+        assert_eq!(
+            usize::from(Part::peek(&first.part).unwrap().count),
+            1 + REWRITES_MAX
+        );
+        assert!(!outbox.has_new_part() && outbox.next(now, usize::MAX).is_none());
+        outbox.complete_attempt(first.ticket, done(1 + REWRITES_MAX), above);
+        let second = outbox.next(now, usize::MAX).unwrap();
+        let answers = outbox.complete_attempt(second.ticket, done(3), above);
+        assert_eq!(answers.iter().map(|it| it.0).collect::<Vec<_>>(), [5, 6, 7]);
     }
 
     #[test]
@@ -841,7 +893,7 @@ mod tests {
         let before = Sequences::from_start(start);
         for (group, wakings) in groups.iter_mut().zip([3, 1, 9]) {
             for waking in 0..wakings {
-                let mut outbox = Outbox::new(session(before.above(0)));
+                let mut outbox = Outbox::new(session(before.above(0)), true);
                 outbox.push(draft(waking, now + WAIT));
                 let sending = outbox.next(now, usize::MAX).unwrap();
                 group.take(&sending.part);
@@ -850,7 +902,7 @@ mod tests {
         }
         let after = Sequences::from_start(start - 60_000);
         for group in &mut groups {
-            let mut outbox = Outbox::new(session(after.above(0)));
+            let mut outbox = Outbox::new(session(after.above(0)), true);
             let mut answers = Vec::new();
             for number in 100..103 {
                 outbox.push(draft(number, now + WAIT));
@@ -958,7 +1010,7 @@ mod tests {
             keeps_results: bool,
         ) {
             let now = Instant::now();
-            let mut outbox: Outbox<u64> = Outbox::new(session(1));
+            let mut outbox: Outbox<u64> = Outbox::new(session(1), true);
             outbox.set_keeps_results(keeps_results);
             let mut group = Group::new();
             let mut delayed: Vec<OutgoingPart> = Vec::new();

@@ -7,8 +7,10 @@ use std::sync::Mutex;
 use accord_consensus::Commits;
 use accord_machine::AgendaSummary;
 use accord_machine::Committed;
+use accord_machine::Message;
 use accord_machine::Pos;
 use accord_machine::channel::Change;
+use accord_machine::channel::ChangeKind;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_storage::MemoryPool;
@@ -20,10 +22,14 @@ use crate::groups::timers::Timers;
 use crate::groups::timers::waits;
 use crate::health::clocks::Clocks;
 
-/// The maximum number of batches, and of body bytes, cached for feeds that lag slightly. A node-wide budget
+/// The maximum number of batches, and of their bytes, cached for feeds that lag slightly. A node-wide budget
 /// may evict batches sooner. Older messages are read from the store.
 const RECENT_MAX: usize = 64;
-const RECENT_BYTES_MAX: usize = 512 * 1024;
+const RECENT_BYTES_MAX: usize = 1024 * 1024;
+/// The bytes of a command besides its texts. The texts point into the log entry, and keep all of it alive.
+const COMMAND_BYTES: usize = 64;
+/// The memory of a written key and its value, besides their texts.
+const STATE_WRITE_BYTES: usize = 128;
 
 pub(crate) struct DeliveryBuffer {
     delivery: Arc<dyn Delivery>,
@@ -58,13 +64,22 @@ impl Recent {
     }
 }
 
+/// Estimates the memory that a cached batch keeps alive. With short texts, most of it is overhead.
 fn bytes_of(batch: &Committed) -> usize {
-    let bodies = batch.messages.iter().map(|message| {
-        message.body.as_bytes().len() + message.data().map_or(0, |data| data.as_bytes().len())
+    let messages = batch
+        .messages
+        .iter()
+        .map(|it| COMMAND_BYTES + it.text_bytes());
+    let changes = batch.changes.iter().map(|change| {
+        let writes = match &change.kind {
+            ChangeKind::State { writes, .. } => writes.len(),
+            _ => 0,
+        };
+        COMMAND_BYTES + change.text_bytes() + writes * STATE_WRITE_BYTES
     });
-    bodies
-        .chain(batch.changes.iter().map(Change::text_bytes))
-        .sum()
+    batch.messages.capacity() * size_of::<Message>()
+        + batch.changes.capacity() * size_of::<Change>()
+        + messages.chain(changes).sum::<usize>()
 }
 
 impl DeliveryBuffer {
