@@ -205,7 +205,7 @@ mod tests {
         let mut recent = Recent::default();
         (1..=200).for_each(|seq| recent.push(batch(seq, 10)));
         assert_eq!(recent.batches.len(), RECENT_MAX);
-        (201..=210).for_each(|seq| recent.push(batch(seq, RECENT_BYTES_MAX / 4)));
+        (201..=210).for_each(|seq| recent.push(batch(seq, RECENT_BYTES_MAX / 4 - 1_000)));
         assert_eq!(recent.batches.len(), 4);
         recent.push(batch(211, RECENT_BYTES_MAX + 1));
         assert_eq!((recent.batches.len(), recent.kept.bytes()), (0, 0));
