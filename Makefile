@@ -40,19 +40,20 @@ help: ## List the targets and variables
 	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), the suite (test), cargo"
 	@echo "                    test (sim, same-lives), accord bench (bench, bench-compare), criterion (bench-micro),"
 	@echo "                    accord-jepsen (jepsen), benches/peers (bench-peers), or accord-load (bench-channels,"
-	@echo "                    -distance, -gap, -overload, -retention, -timers, -users)"
+	@echo "                    -community, -distance, -gap, -overload, -retention, -timers, -users)"
 	@echo "  SUITE             the only suite to run (test): rust, sim, answers, openapi, python, install, tools, js,"
 	@echo "                    web, assistant or examples [all; with ARGS, rust]"
 	@echo "  NAME              tic-tac-toe or notes (example); ARGS passes its options"
 	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
-	@echo "                    fault test options (jepsen) [random, all, 60s, 3, best]; bench-channels also uses SEED"
+	@echo "                    fault test options (jepsen) [random, all, 60s, 3, best]; bench-channels and"
+	@echo "                    bench-community also use SEED"
 	@echo "  N, JSON           number of channels, and the file to append the result to"
 	@echo "                    (bench-channels) [100000, bench-out/channels.jsonl]"
 	@echo "  TARGET, TIME      fuzz targets, and seconds per target (fuzz) [all, 60s]"
 	@echo "  SEEDS             range of simulation seeds, as from..to (sim, same-lives) [0..24]"
 	@echo "  INSTANCE          bounds of the search (schedules) [as in make test]"
-	@echo "  BASE              commit to compare with (same-lives, bench-compare) [HEAD]"
+	@echo "  BASE              commit to compare with (same-lives, bench-compare) [HEAD], (bench-community) [none]"
 	@echo "  PAIRS             pairs of runs (bench-compare, whose CASES default to a f g d) [10]"
 	@echo "  ACCORD_OLD_COMMIT, ACCORD_OLD_BIN"
 	@echo "                    commit to upgrade from, and its binary (test-upgrade) [84c9db9, built once]"
@@ -199,6 +200,13 @@ bench-channels: setup ## Measure the cost of many channels: make bench-channels 
 	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" channels $(if $(SEED),--seed $(SEED)) \
 		--channels $(N) --json $(JSON) $(ARGS)
+
+.PHONY: bench-community
+bench-community: setup ## Measure 10,000 browser users in 100 servers: make bench-community BASE=4c2ba67 ARGS='--neighbor all'
+	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
+	@$(WITH_ENV) old="$(if $(filter-out file,$(origin BASE)),$$(scripts/old-build.sh $(BASE)))"; \
+		exec "$$CARGO_TARGET_DIR/release/accord-load" community $${old:+--base "$$old/release/accord"} \
+		$(if $(SEED),--seed $(SEED)) $(ARGS)
 
 .PHONY: bench-distance bench-gap bench-overload bench-retention bench-timers bench-users
 bench-distance: ## Measure latency, throughput and failover at round trips of 2, 30 and 150 ms

@@ -1,12 +1,15 @@
-//! The HTTP client of the load programs: a GET, or a POST or PATCH with a JSON body.
+//! The HTTP client of the load programs. Request bodies are JSON.
 //!
 //! The client pools its connections. It never retries a request that it has sent, follows no redirect and uses no
 //! proxy, since each of these would distort a measurement.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
+use reqwest::Method;
 use reqwest::RequestBuilder;
 use reqwest::header::CONTENT_TYPE;
+use reqwest::header::HeaderMap;
 use reqwest::header::LINK;
 
 use crate::tls::Trust;
@@ -69,6 +72,44 @@ impl From<reqwest::Error> for Failure {
     }
 }
 
+/// A request with any method.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    pub method: Method,
+    pub target: String,
+    pub body: Option<String>,
+    /// The `Idempotency-Key`.
+    pub key: Option<String>,
+}
+
+impl Request {
+    pub fn new(method: Method, target: String, body: Option<serde_json::Value>) -> Self {
+        Self {
+            method,
+            target,
+            body: body.map(|body| body.to_string()),
+            key: None,
+        }
+    }
+
+    pub fn get(target: String) -> Self {
+        Self::new(Method::GET, target, None)
+    }
+}
+
+/// A 2xx response.
+#[derive(Debug, Clone, Default)]
+pub struct Response {
+    pub headers: HeaderMap,
+    pub body: Vec<u8>,
+}
+
+impl Response {
+    pub fn header(&self, name: impl reqwest::header::AsHeaderName) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+}
+
 /// A client of one node, shared by all tasks that post to it.
 #[derive(Debug)]
 pub struct Client {
@@ -81,6 +122,16 @@ pub struct Client {
 impl Client {
     /// Creates a client for `HOST:PORT`. It uses TLS if `trust` is given.
     pub fn new(node: u64, address: impl std::fmt::Display, trust: Option<&Trust>) -> Self {
+        Self::from_source(None, node, address, trust)
+    }
+
+    /// Creates a client whose connections come from the local address `source`.
+    pub fn from_source(
+        source: Option<IpAddr>,
+        node: u64,
+        address: impl std::fmt::Display,
+        trust: Option<&Trust>,
+    ) -> Self {
         let (scheme, tls) = match trust {
             Some(trust) => ("https", trust.config()),
             // Without a configuration, reqwest would load the system's roots.
@@ -91,6 +142,7 @@ impl Client {
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
             .no_proxy()
+            .local_address(source)
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
             .build()
@@ -119,7 +171,7 @@ impl Client {
             request = request.header("idempotency-key", key);
         }
         let request = request.header(CONTENT_TYPE, "application/json");
-        Ok(send(request.body(body.to_owned()), timeout).await?.0)
+        Ok(send(request.body(body.to_owned()), timeout).await?.body)
     }
 
     /// Returns the body of a 2xx response.
@@ -131,7 +183,7 @@ impl Client {
     ) -> Result<Vec<u8>, Failure> {
         let request = self.http.patch(format!("{}{target}", self.origin));
         let request = request.header(CONTENT_TYPE, "application/json");
-        Ok(send(request.body(body.to_owned()), timeout).await?.0)
+        Ok(send(request.body(body.to_owned()), timeout).await?.body)
     }
 
     /// Returns the body of a 2xx response.
@@ -140,20 +192,44 @@ impl Client {
     }
 
     pub async fn page(&self, target: &str, timeout: Duration) -> Result<Page, Failure> {
-        send(self.http.get(format!("{}{target}", self.origin)), timeout).await
+        let response = send(self.http.get(format!("{}{target}", self.origin)), timeout).await?;
+        let link = response.header(LINK).and_then(|link| {
+            let (target, _) = link.strip_prefix('<')?.split_once('>')?;
+            Some(target.to_owned())
+        });
+        Ok((response.body, link))
+    }
+
+    /// Sends a request, with a bearer token if one is given.
+    pub async fn request(
+        &self,
+        request: &Request,
+        token: Option<&str>,
+    ) -> Result<Response, Failure> {
+        let url = format!("{}{}", self.origin, request.target);
+        let mut builder = self.http.request(request.method.clone(), url);
+        if let Some(token) = token {
+            builder = builder.bearer_auth(token);
+        }
+        if let Some(key) = &request.key {
+            builder = builder.header("idempotency-key", key);
+        }
+        if let Some(body) = &request.body {
+            builder = builder
+                .header(CONTENT_TYPE, "application/json")
+                .body(body.clone());
+        }
+        send(builder, REQUEST_TIMEOUT).await
     }
 }
 
 /// The body of a 2xx response, and the target of its `Link` header.
 type Page = (Vec<u8>, Option<String>);
 
-async fn send(request: RequestBuilder, timeout: Duration) -> Result<Page, Failure> {
+async fn send(request: RequestBuilder, timeout: Duration) -> Result<Response, Failure> {
     let exchange = Box::pin(async {
         let mut response = request.send().await?;
-        let link = response.headers().get(LINK).and_then(|link| {
-            let (target, _) = link.to_str().ok()?.strip_prefix('<')?.split_once('>')?;
-            Some(target.to_owned())
-        });
+        let headers = std::mem::take(response.headers_mut());
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             body.extend_from_slice(&chunk);
@@ -162,7 +238,7 @@ async fn send(request: RequestBuilder, timeout: Duration) -> Result<Page, Failur
             }
         }
         match response.status().as_u16() {
-            200..=299 => Ok((body, link)),
+            200..=299 => Ok(Response { headers, body }),
             status => Err(Failure::Refused {
                 status,
                 body: String::from_utf8_lossy(&body).into_owned(),

@@ -1,12 +1,14 @@
 //! The load programs. They measure a cluster from outside, through its sockets, and link none of the
 //! crates that they measure.
 //!
-//! `bench` is `accord bench`. `channels`, `gap`, `links`, `retention`, `timers` and `users` are the scenarios
-//! of the program `accord-load`. The other modules serve both.
+//! `bench` is `accord bench`. `channels`, `community`, `gap`, `links`, `retention`, `timers` and `users` are the
+//! scenarios of the program `accord-load`. The other modules serve both.
 
 pub mod bench;
 #[cfg(feature = "scenarios")]
 pub mod channels;
+#[cfg(feature = "scenarios")]
+pub mod community;
 #[cfg(feature = "scenarios")]
 pub mod gap;
 pub mod host;

@@ -4,6 +4,7 @@
 
 mod cli {
     pub mod channels;
+    pub mod community;
     pub mod gap;
     pub mod links;
     pub mod retention;
@@ -18,6 +19,7 @@ use accord_jepsen::run::Verdict;
 use clap::Parser;
 
 use cli::channels::Channels;
+use cli::community::Community;
 use cli::gap::Gap;
 use cli::links::{Distance, Overload};
 use cli::retention::Retention;
@@ -32,6 +34,11 @@ enum Command {
     Gap(Gap),
     /// Measure the cost of many channels: creation, hibernation, waking, sockets and node failure
     Channels(Box<Channels>),
+    /// Measure a community of browser users: its cost, a busy neighbor, idle browsers and a reconnect storm
+    Community(Box<Community>),
+    /// Run a part of the users of `community`, which starts this command
+    #[command(hide = true)]
+    Crowd,
     /// Measure latency, throughput and failover with network delay between the nodes
     Distance(Distance),
     /// Measure overload, catch-up and a slow node on links of limited bandwidth
@@ -45,13 +52,19 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    execute("accord-load", perform(Command::parse()))
+    match Command::parse() {
+        // It needs a runtime with a single thread.
+        Command::Crowd => cli::community::crowd(),
+        command => execute("accord-load", perform(command)),
+    }
 }
 
 async fn perform(command: Command) -> Result<Verdict, String> {
     match command {
         Command::Gap(gap) => cli::gap::perform(gap).await,
         Command::Channels(channels) => cli::channels::perform(*channels).await,
+        Command::Community(community) => cli::community::perform(*community).await,
+        Command::Crowd => unreachable!("`main` runs this command itself"),
         Command::Distance(distance) => cli::links::distance(distance).await,
         Command::Overload(overload) => cli::links::overload(overload).await,
         Command::Retention(retention) => cli::retention::perform(retention).await,

@@ -49,6 +49,10 @@ impl Trust {
         ClientConfig::clone(&self.0)
     }
 
+    pub fn connector(&self) -> tokio_rustls::TlsConnector {
+        Arc::clone(&self.0).into()
+    }
+
     pub fn cipher(&self, stream: &TcpStream) -> io::Result<Cipher> {
         let connection = ClientConnection::new(self.0.clone(), stream.peer_addr()?.ip().into());
         Ok(Cipher(Box::new(connection.map_err(io::Error::other)?)))

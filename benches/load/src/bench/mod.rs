@@ -23,7 +23,7 @@ mod progress;
 mod receive;
 mod rounds;
 mod stamp;
-mod table;
+pub(crate) mod table;
 mod tally;
 #[cfg(test)]
 mod tests;

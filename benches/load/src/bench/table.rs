@@ -184,7 +184,8 @@ pub fn number(value: f64) -> String {
     grouped
 }
 
-fn align(rows: &[Vec<String>]) -> String {
+/// Formats rows as a Markdown table. The first row is the heading.
+pub fn align(rows: &[Vec<String>]) -> String {
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let widths: Vec<usize> = (0..rows[0].len()).map(|c| width(c).unwrap_or(0)).collect();
     let line = |row: &Vec<String>| {
