@@ -7,7 +7,8 @@ use std::time::Duration;
 use accord_jepsen::cli::{Binary, NODES_MAX, SAY, rate};
 use accord_jepsen::run::Verdict;
 use accord_load::community::figures::Figures;
-use accord_load::community::{self, Client, Error, Neighbor, Program, Settings, Step, table};
+use accord_load::community::model::Client;
+use accord_load::community::{self, Error, Neighbor, Program, Settings, Step, table};
 use clap::builder::{PossibleValuesParser, RangedU64ValueParser};
 use clap::{Args, ValueEnum};
 

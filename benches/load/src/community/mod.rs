@@ -11,7 +11,7 @@ pub mod figures;
 mod group;
 mod habits;
 mod layout;
-mod model;
+pub mod model;
 mod neighbor;
 mod populate;
 mod site;
@@ -28,7 +28,7 @@ use accord_jepsen::run::Say;
 use tokio::time::{Instant, sleep_until};
 
 use figures::Figures;
-pub use model::Client;
+use model::Client;
 pub use neighbor::Neighbor;
 use steps::Run;
 

@@ -8,7 +8,7 @@ use futures_util::{SinkExt, TryStreamExt};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::spawn_local;
 use tokio_tungstenite::tungstenite::Message;
 
@@ -37,7 +37,8 @@ const COMMANDS_PER_USER_AND_SECOND: f64 = 0.1;
 /// More than one user can mark during a measurement, so that every mark advances.
 const UNREAD_MESSAGES: usize = 1_000;
 /// A line of 2 Mbit/s reads this much in each step.
-const SLOW_READ: (usize, Duration) = (25_000, Duration::from_millis(100));
+const SLOW_STEP_BYTES: usize = 25_000;
+const SLOW_STEP: Duration = Duration::from_millis(100);
 const SLOW_BUFFER_BYTES: u32 = 128 << 10;
 /// Longer than a user stays present after a disconnect.
 const ABSENCE: Duration = Duration::from_secs(12);
@@ -155,6 +156,7 @@ pub async fn run(crowd: &Crowd, kind: Neighbor, mut rng: Rng) {
                     line: crowd.shared.line(&browser.person, 0),
                     person: browser.person.clone(),
                     shared: Rc::clone(&crowd.shared),
+                    created: None,
                 };
                 spawn_local(caller.repeat(kind, Rng::new(rng.next_u64())));
             }
@@ -167,16 +169,19 @@ struct Caller {
     person: Person,
     line: Line,
     shared: Rc<Shared>,
+    /// The id of the last channel that it has created.
+    created: Option<String>,
 }
 
 impl Caller {
-    async fn repeat(self, kind: Neighbor, mut rng: Rng) {
+    async fn repeat(mut self, kind: Neighbor, mut rng: Rng) {
         let interval = match kind {
             Neighbor::Connections => POLL_EVERY,
             Neighbor::Directory => Duration::from_secs_f64(1.0 / WRITES_PER_USER_AND_SECOND),
             _ => REPEAT_PAUSE,
         };
         pause(interval.mul_f64(rng.below(1_000) as f64 / 1_000.0)).await;
+        // Users start at different rounds, so that they do not all make the same kind of request at once.
         for round in u64::from(self.person.number % 20).. {
             let began = text::now();
             let (operation, result) = Box::pin(self.call(kind, round)).await;
@@ -198,7 +203,7 @@ impl Caller {
         }
     }
 
-    async fn call(&self, kind: Neighbor, round: u64) -> (Operation, Result<(), Error>) {
+    async fn call(&mut self, kind: Neighbor, round: u64) -> (Operation, Result<(), Error>) {
         let (operation, request) = match kind {
             Neighbor::Downloads => return (Operation::Download, self.download().await),
             Neighbor::Replays => return (Operation::Join, self.replay().await),
@@ -206,46 +211,55 @@ impl Caller {
                 let target = format!("{}/search?q=absent{round}", self.place().path());
                 (Operation::Search, Request::get(target))
             }
-            Neighbor::Directory => self.directory_write(round),
+            Neighbor::Directory => return self.write_directory(round).await,
             _ => (Operation::Readiness, Request::get("/readyz".to_owned())),
         };
-        self.shared.tally.borrow_mut().count_request();
-        let result = self.line.request(&request).await;
-        (
-            operation,
-            result.map(drop).map_err(|failure| failure.label().into()),
-        )
+        (operation, self.request(request).await.map(drop))
     }
 
-    /// Of 20 writes, one creates a channel, nine add or remove a member, and ten advance a read mark.
-    fn directory_write(&self, round: u64) -> (Operation, Request) {
-        let (place, name) = (self.place(), &self.person.name);
-        let (operation, method, target, body) = match round % 20 {
-            0 => {
-                let body = json!({ "name": format!("{name}-{round}"), "private": true });
-                let target = format!("/api/servers/{}/channels", place.server);
-                (Operation::Creation, Method::POST, target, Some(body))
-            }
-            step if step % 2 == 1 => {
-                let target = format!("{}/read", place.path());
-                (
-                    Operation::Mark,
-                    Method::PUT,
-                    target,
-                    Some(json!({ "seq": round })),
-                )
-            }
-            step => {
-                let method = if step % 4 == 2 {
-                    Method::PUT
-                } else {
-                    Method::DELETE
-                };
-                let target = format!("{}/members/guest-{name}-{}", place.path(), (round - 2) / 4);
-                (Operation::Membership, method, target, None)
-            }
-        };
-        (operation, Request::new(method, target, body))
+    /// Of 20 writes, one creates a channel, nine add or remove one of its members, and ten advance a read mark.
+    async fn write_directory(&mut self, round: u64) -> (Operation, Result<(), Error>) {
+        let Place { server, .. } = self.place();
+        if round % 2 == 1 {
+            let target = format!("{}/read", self.place().path());
+            let request = Request::new(Method::PUT, target, Some(json!({ "seq": round })));
+            return (Operation::Mark, self.request(request).await.map(drop));
+        }
+        if let Some(created) = self.created.as_ref().filter(|_| !round.is_multiple_of(20)) {
+            let method = if round % 4 == 2 {
+                Method::PUT
+            } else {
+                Method::DELETE
+            };
+            let target = format!(
+                "/api/servers/{server}/channels/{created}/members/guest-{}",
+                self.person.name
+            );
+            return (
+                Operation::Membership,
+                self.request(Request::new(method, target, None))
+                    .await
+                    .map(drop),
+            );
+        }
+        let body = json!({ "name": format!("{}-{round}", self.person.name), "private": true });
+        let request = Request::new(
+            Method::POST,
+            format!("/api/servers/{server}/channels"),
+            Some(body),
+        );
+        let result = self.request(request).await.and_then(|body| {
+            let channel: Value = serde_json::from_slice(&body)?;
+            self.created = channel["id"].as_str().map(str::to_owned);
+            Ok(())
+        });
+        (Operation::Creation, result)
+    }
+
+    async fn request(&self, request: Request) -> Result<Vec<u8>, Error> {
+        self.shared.tally.borrow_mut().count_request();
+        let response = self.line.request(&request).await;
+        Ok(response.map_err(|failure| failure.label())?.body)
     }
 
     /// Reads the channel's state over a slow line.
@@ -256,22 +270,40 @@ impl Caller {
             .await?;
         self.next_frame(&mut socket).await?;
         self.join(&mut socket, json!({ "state": true })).await?;
-        // The snapshot is one frame, so the reader must pace the bytes below the WebSocket.
-        let (step_bytes, step) = SLOW_READ;
-        let mut buffer = vec![0; step_bytes];
+        // The WebSocket library would read the snapshot at full speed, because it is one message.
         loop {
-            match tokio::time::timeout(ABSENCE, socket.get_mut().read(&mut buffer)).await {
-                Ok(Ok(0)) => return Err("closed".into()),
-                Ok(Ok(bytes)) => {
-                    self.shared.tally.borrow_mut().count_frame("state", bytes);
-                    // A snapshot ends with the versions of its keys.
-                    if buffer[..bytes].ends_with(b"\"}}") {
-                        return Ok(());
-                    }
-                    pause(step.mul_f64(bytes as f64 / step_bytes as f64)).await;
+            match self.read_slowly(socket.get_mut()).await?.as_str() {
+                "state" => return Ok(()),
+                kind @ ("error" | "left") => return Err(kind.into()),
+                _ => {}
+            }
+        }
+    }
+
+    /// Reads the WebSocket frames of one message (RFC 6455, section 5.2), and returns its type.
+    async fn read_slowly(&self, stream: &mut (impl AsyncRead + Unpin)) -> Result<String, Error> {
+        const FINAL: u8 = 0x80;
+        const CONTROL: u8 = 0x08;
+        let (mut buffer, mut kind) = (vec![0; SLOW_STEP_BYTES], None);
+        loop {
+            let flags = stream.read_u8().await?;
+            let mut left = match stream.read_u8().await? {
+                126 => usize::from(stream.read_u16().await?),
+                127 => usize::try_from(stream.read_u64().await?)?,
+                length => usize::from(length),
+            };
+            while left > 0 {
+                let part = &mut buffer[..left.min(SLOW_STEP_BYTES)];
+                left -= stream.read_exact(part).await?;
+                if flags & CONTROL == 0 {
+                    let kind = kind
+                        .get_or_insert_with(|| kind_of(&String::from_utf8_lossy(part)).to_owned());
+                    self.shared.tally.borrow_mut().count_frame(kind, part.len());
                 }
-                Ok(Err(error)) => return Err(error.into()),
-                Err(_) => return Err("late".into()),
+                pause(SLOW_STEP.mul_f64(part.len() as f64 / SLOW_STEP_BYTES as f64)).await;
+            }
+            if flags & (FINAL | CONTROL) == FINAL {
+                return Ok(kind.unwrap_or_default());
             }
         }
     }

@@ -122,7 +122,7 @@ impl<'a> Run<'a> {
             .period(&mut users, Command::Storm, Duration::ZERO)
             .await?;
         // Presence frames may follow after the last join.
-        pause(self.settings.settle / 4).await;
+        pause(self.settings.settle / 2).await;
         Ok(Storm {
             period,
             afterwards: users.perform(Command::Report).await?,

@@ -177,7 +177,7 @@ fn neighbor(run: &Beside) -> String {
             beside.count.to_string(),
             number(before.p99_ms),
             number(beside.p99_ms),
-            ratio(beside.p99_ms, before.p99_ms),
+            cell(beside.p99_ms / before.p99_ms),
             number(beside.max_ms),
         ]);
     }
@@ -209,11 +209,9 @@ fn overview(runs: &[Beside]) -> String {
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     for run in runs {
         let both = |value: fn(&Summary) -> f64| {
-            format!(
-                "{} / {}",
-                number(value(&run.before)),
-                number(value(&run.beside))
-            )
+            [&run.before, &run.beside]
+                .map(|seen| cell(value(seen)))
+                .join(" / ")
         };
         rows.push(vec![
             run.kind.name(),
@@ -259,17 +257,21 @@ fn compare<T>(measures: &[Measure<T>], columns: &[(String, &T)]) -> String {
     for (name, value) in measures {
         let values: Vec<f64> = columns.iter().map(|(_, result)| value(result)).collect();
         let mut row = vec![(*name).to_owned()];
-        row.extend(values.iter().map(|value| ratio(*value, 1.0)));
-        row.extend(values.windows(2).map(|pair| ratio(pair[1], pair[0])));
+        row.extend(values.iter().map(|value| cell(*value)));
+        row.extend(values.windows(2).map(|pair| cell(pair[1] / pair[0])));
         rows.push(row);
     }
     align(&rows)
 }
 
-fn ratio(value: f64, base: f64) -> String {
-    match value / base {
-        ratio if ratio.is_finite() => number(ratio),
-        _ => "–".to_owned(),
+/// Formats a value. Counts have no decimals, and a division by zero gives a dash.
+fn cell(value: f64) -> String {
+    if !value.is_finite() {
+        "–".to_owned()
+    } else if value.fract() == 0.0 && value < 100.0 {
+        value.to_string()
+    } else {
+        number(value)
     }
 }
 
@@ -352,10 +354,7 @@ mod tests {
             "base 3 nodes 6 nodes 3 nodes / base 6 nodes / 3 nodes "
         );
         assert_eq!(row("all nodes"), "300 120 180 0.400 1.50 ");
-        assert_eq!(
-            row("CPU ms per message, mean"),
-            "100 40.0 30.0 0.400 0.750 "
-        );
+        assert_eq!(row("CPU ms per message, mean"), "100 40 30 0.400 0.750 ");
         assert_eq!(row("errors"), "0 0 0 – – ");
     }
 

@@ -187,7 +187,10 @@ impl User {
         {
             *read_seq = frame.seq.max(*read_seq);
         }
-        if let Some(since) = self.marks.on_answer(frame.nonce) {
+        if let Some(since) = self
+            .marks
+            .on_answer(self.index_of(frame.channel), frame.nonce)
+        {
             self.outputs.push(Output::Done(Operation::Mark, since));
             self.send_marks(now);
         }
@@ -229,7 +232,11 @@ impl User {
             // The command was not stored, so no reply will come.
             self.commands.retain(|(_, since)| *since != write.since);
             write.operation
-        } else if self.marks.on_answer(frame.nonce).is_some() {
+        } else if self
+            .marks
+            .on_answer(self.index_of(frame.channel), frame.nonce)
+            .is_some()
+        {
             self.send_marks(now);
             Operation::Mark
         } else {

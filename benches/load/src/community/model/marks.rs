@@ -5,8 +5,8 @@ use std::time::Duration;
 use reqwest::Method;
 use serde_json::json;
 
-use super::User;
 use super::requests::Purpose;
+use super::{Output, User};
 use crate::http::Request;
 
 /// The pause between two marks.
@@ -16,9 +16,10 @@ const ROUND: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Marks {
+    nonce_prefix: String,
     /// At most one `seq` for each channel, in the order of arrival.
     queue: Vec<(usize, u64)>,
-    /// How many marks at the start of the queue belong to the current round.
+    /// The marks that the current round has yet to send.
     round_left: usize,
     is_requesting: bool,
     pause_until: Option<Duration>,
@@ -35,6 +36,13 @@ struct Sent {
 }
 
 impl Marks {
+    pub fn new(nonce_prefix: String) -> Self {
+        Self {
+            nonce_prefix,
+            ..Self::default()
+        }
+    }
+
     pub fn wake_at(&self) -> Option<Duration> {
         self.pause_until
     }
@@ -45,11 +53,11 @@ impl Marks {
     }
 
     /// Takes the response to a frame, and returns when that frame was sent.
-    pub fn on_answer(&mut self, nonce: &str) -> Option<Duration> {
+    pub fn on_answer(&mut self, channel: Option<usize>, nonce: &str) -> Option<Duration> {
         let position = self
             .unconfirmed
             .iter()
-            .position(|sent| sent.nonce == nonce)?;
+            .position(|sent| Some(sent.channel) == channel && sent.nonce == nonce)?;
         Some(self.unconfirmed.remove(position).since)
     }
 
@@ -77,7 +85,11 @@ impl Marks {
             .iter()
             .position(|(channel, _)| is_free(*channel))?;
         if self.round_left == 0 {
-            self.round_left = self.queue.len();
+            self.round_left = self
+                .queue
+                .iter()
+                .filter(|(channel, _)| is_free(*channel))
+                .count();
         }
         self.round_left -= 1;
         Some(self.queue.remove(position))
@@ -111,7 +123,7 @@ impl User {
 
     pub(super) fn send_marks(&mut self, now: Duration) {
         if self.features.read && !self.is_connected() {
-            self.marks.pause_until = None;
+            self.marks.pause_until.take_if(|time| *time <= now);
             return;
         }
         let Some((index, seq)) = self.marks.take_next(now) else {
@@ -127,10 +139,12 @@ impl User {
     }
 
     fn send_mark_frame(&mut self, now: Duration, channel: usize, seq: u64) {
-        let nonce = self.nonce();
-        let era = &self.channels[channel].era;
+        let era = self.channels[channel].era.as_deref().unwrap_or_default();
+        let nonce = format!("{} {era} {seq}", self.marks.nonce_prefix);
         let frame = json!({ "type": "read", "nonce": nonce, "seq": seq, "era": era });
-        self.send(now, self.addressed(channel, frame));
+        // The client does not wait for a response, so its next ping keeps its time.
+        self.outputs
+            .push(Output::Frame(self.addressed(channel, frame)));
         self.marks.pause(now);
         self.marks.unconfirmed.push(Sent {
             channel,

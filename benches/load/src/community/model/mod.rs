@@ -1,14 +1,12 @@
 //! The model user: the requests and frames of a chat page that uses the JavaScript client. No I/O.
 //!
-//! The tests replay transcripts of the real client, and require the same output at the same times. The model differs
-//! in how it treats failures: it repeats joins, lists and unanswered writes, but only reports other failures.
+//! `tests/community` replays transcripts of the real client, and requires the same output at the same times. The
+//! model differs after failures: it repeats joins, lists and what a closed socket left unanswered, and nothing else.
 
 mod channel;
 mod frames;
 mod marks;
 mod requests;
-#[cfg(test)]
-mod tests;
 
 use std::time::Duration;
 
@@ -154,11 +152,10 @@ pub struct User {
 }
 
 impl User {
-    pub fn new(name: String, places: Vec<Place>, client: Client, rng: Rng) -> Self {
+    pub fn new(name: String, places: Vec<Place>, client: Client, mut rng: Rng) -> Self {
         Self {
             name,
             client,
-            rng,
             link: Link::Down,
             silent_at: None,
             readiness_at: None,
@@ -171,7 +168,8 @@ impl User {
             shown: None,
             writes: Vec::new(),
             commands: Vec::new(),
-            marks: Marks::default(),
+            marks: Marks::new(format!("{:028x}", rng.next_u64())),
+            rng,
             requests: Vec::new(),
             next_request: 0,
             outputs: Vec::new(),
