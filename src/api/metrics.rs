@@ -172,6 +172,21 @@ fn write_client_metrics(text: &mut Text, app: &App) {
             &counters.signals,
         ),
         (
+            "marks_in_total",
+            "Read marks that sockets sent.",
+            &counters.marks_in,
+        ),
+        (
+            "marks_committed_total",
+            "Read marks of sockets that were committed, after merging.",
+            &counters.marks_committed,
+        ),
+        (
+            "mark_commands_total",
+            "Commands that committed the read marks of sockets.",
+            &counters.mark_commands,
+        ),
+        (
             "ephemeral_dropped_total",
             "Typing events and signals dropped because a client sent too many.",
             &counters.ephemeral_dropped,

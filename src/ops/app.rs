@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::watch;
 
 use super::drain::CloseSignals;
+use super::marks::Merger;
 use super::me::Watchers;
 use crate::access::Access;
 use crate::access::origin::Siblings;
@@ -35,6 +36,7 @@ pub struct App {
     pub hub: Arc<Hub>,
     pub history: History,
     pub watchers: Watchers,
+    pub marks: Merger,
     pub agents: Arc<Agents>,
     pub executor: Executor,
     pub counters: Arc<Counters>,

@@ -40,6 +40,13 @@ const DIRECT_CONVERSATION: Kind = Kind::new(
     "Not possible in a direct conversation",
 );
 
+/// The effect of a request to advance a read mark.
+pub enum NextMark {
+    /// The mark stays at this `seq`, which is 0 for a user who is not a member.
+    Stored(u64),
+    Higher(u64),
+}
+
 /// A channel whose members or rules a request changes.
 pub struct Members<'a> {
     app: &'a App,
@@ -161,6 +168,14 @@ impl<'a> Members<'a> {
     pub async fn mark_read(&self, user: &Username, seq: u64) -> Result<(), Problem> {
         let busy = || Problem::of_write(accord_raft::WriteError::Busy, RetryAdvice::Idempotent);
         let _slot = MARKS.try_acquire().map_err(|_| busy())?;
+        match self.next_mark(user, seq).await? {
+            NextMark::Higher(seq) => self.change(user, Change::Read { seq }).await,
+            NextMark::Stored(_) => Ok(()),
+        }
+    }
+
+    /// Compares `seq` with the user's mark and the head, and changes nothing.
+    pub async fn next_mark(&self, user: &Username, seq: u64) -> Result<NextMark, Problem> {
         let ids = (self.channel.server, self.channel.id);
         let member = || {
             Ok::<_, Problem>(
@@ -176,15 +191,15 @@ impl<'a> Members<'a> {
             self.app.access.catch_up().await.map_err(read_failed)?;
         }
         let Some(member) = member()? else {
-            return Ok(());
+            return Ok(NextMark::Stored(0));
         };
         if seq <= member.read_seq {
-            return Ok(());
+            return Ok(NextMark::Stored(member.read_seq));
         }
         let seq = self.clamp(seq).await.map_err(read_failed)?;
         match seq > member.read_seq {
-            true => self.change(user, Change::Read { seq }).await,
-            false => Ok(()),
+            true => Ok(NextMark::Higher(seq)),
+            false => Ok(NextMark::Stored(member.read_seq)),
         }
     }
 

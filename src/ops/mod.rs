@@ -10,6 +10,7 @@ pub mod create;
 pub mod drain;
 pub mod jobs;
 pub mod lists;
+pub mod marks;
 pub mod me;
 pub mod members;
 pub mod membership;

@@ -3,6 +3,7 @@
 
 use accord_raft::ChangeReceipt;
 use accord_raft::ChannelEra;
+use accord_raft::machine::directory::MARKS_LEVEL;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -40,11 +41,17 @@ pub fn hello(head: Cursor, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
     })
 }
 
-/// Encodes the first frame of a multiplexed socket.
-pub fn multiplex_hello(node: u64, session: Uuid, username: &str) -> Bytes {
+/// Encodes the first frame of a multiplexed socket. `level` is the cluster's feature level.
+pub fn multiplex_hello(node: u64, session: Uuid, username: &str, level: u32) -> Bytes {
     let username = Value::from(username);
-    format!(r#"{{"type":"hello","node":{node},"session":"{session}","username":{username}}}"#)
-        .into()
+    let features = match level >= MARKS_LEVEL {
+        true => r#","features":["read","readiness"]"#,
+        false => "",
+    };
+    format!(
+        r#"{{"type":"hello","node":{node},"session":"{session}","username":{username}{features}}}"#
+    )
+    .into()
 }
 
 /// Encodes the confirmation of a join.
@@ -192,6 +199,32 @@ pub fn pong() -> Bytes {
     Bytes::from_static(b"{\"type\":\"pong\"}")
 }
 
+/// Encodes the response to a `ping` with `readiness`.
+pub fn readiness(is_ready: bool) -> Bytes {
+    Bytes::from_static(match is_ready {
+        true => b"{\"type\":\"pong\",\"ready\":true}",
+        false => b"{\"type\":\"pong\",\"ready\":false}",
+    })
+}
+
+/// Encodes the confirmation that a read mark is durable on a majority.
+pub fn read(channel: Uuid, nonce: Option<&str>, seq: u64) -> Bytes {
+    #[derive(Serialize)]
+    struct Read<'a> {
+        r#type: &'static str,
+        channel: Uuid,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        nonce: Option<&'a str>,
+        seq: u64,
+    }
+    encode(&Read {
+        r#type: "read",
+        channel,
+        nonce,
+        seq,
+    })
+}
+
 pub fn typing(username: &str) -> Bytes {
     #[derive(Serialize)]
     struct Typing<'a> {
@@ -256,6 +289,17 @@ mod tests {
              \"title\":\"Bad request\",\"status\":400,\"detail\":\"No.\",\"message\":\"No.\"}",
         );
         golden(&typing("ann"), "{\"type\":\"typing\",\"username\":\"ann\"}");
+        golden(&readiness(false), r#"{"type":"pong","ready":false}"#);
+        golden(
+            &read(ID, Some("n"), 4),
+            &format!(r#"{{"type":"read","channel":"{ID}","nonce":"n","seq":4}}"#),
+        );
+        let hello = format!(r#"{{"type":"hello","node":2,"session":"{ID}","username":"ann""#);
+        golden(&multiplex_hello(2, ID, "ann", 10), &format!("{hello}}}"));
+        golden(
+            &multiplex_hello(2, ID, "ann", 11),
+            &format!(r#"{hello},"features":["read","readiness"]}}"#),
+        );
         golden(&pong(), "{\"type\":\"pong\"}");
     }
 }

@@ -40,15 +40,20 @@ pub enum Request {
     Signal(String),
     Typing,
     Ping,
+    /// A `ping` that asks whether the node is ready.
+    Readiness,
     Auth {
         token: String,
     },
-    /// `Join` and `Leave` are valid only on a multiplexed socket.
+    /// `Join`, `Leave` and `Read` are valid only on a multiplexed socket.
     Join {
         server: Uuid,
         resume: Box<Resume>,
     },
     Leave,
+    Read {
+        seq: u64,
+    },
     /// A write that names a user or an era. The socket must compare them with its own.
     Conditional(Box<Request>, Vec<Misplaced>),
 }
@@ -86,6 +91,8 @@ impl Request {
             Request::Change(change) => change.action.text_bytes(),
             Request::Typing
             | Request::Ping
+            | Request::Readiness
+            | Request::Read { .. }
             | Request::Auth { .. }
             | Request::Join { .. }
             | Request::Leave => 0,
@@ -105,7 +112,7 @@ pub enum FrameError {
     )]
     UnknownType,
     #[error(
-        "The field \"type\" must be \"join\", \"leave\", \"send\", \"edit\", \"delete\", \"react\", \"append\", \"transact\", \"signal\", \"typing\", \"ping\" or \"auth\"."
+        "The field \"type\" must be \"join\", \"leave\", \"read\", \"send\", \"edit\", \"delete\", \"react\", \"append\", \"transact\", \"signal\", \"typing\", \"ping\" or \"auth\"."
     )]
     UnknownMultiplexType,
     #[error("The field \"{0}\" must be the id of a {0}.")]
@@ -138,6 +145,8 @@ struct ClientFrame {
     reply_to: Option<String>,
     /// Accepts any JSON type, because frames other than `auth` must ignore this field.
     token: Option<Value>,
+    /// Likewise, for `ping`.
+    readiness: Option<Value>,
     /// These show only whether a `send` needs a second pass for its [`ExtrasFields`].
     data: Option<IgnoredAny>,
     thread: Option<IgnoredAny>,
@@ -290,7 +299,12 @@ fn restricted_request(
     }
     let (request, mut conditions) = (request(frame, text)?, unused.restrictions);
     conditions.retain(|given| !given.is_neutral());
-    if conditions.is_empty() || matches!(request, Request::Ping | Request::Auth { .. }) {
+    if conditions.is_empty()
+        || matches!(
+            request,
+            Request::Ping | Request::Readiness | Request::Auth { .. }
+        )
+    {
         return Ok(request);
     }
     let is_comparable = |given: &Misplaced| {
@@ -335,6 +349,8 @@ fn request(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
             Ok(Request::Signal(data.map_err(FrameError::Malformed)?))
         }
         "typing" => Ok(Request::Typing),
+        "read" => fields(text).map(|SeqField { seq }| Request::Read { seq }),
+        "ping" if frame.readiness == Some(Value::Bool(true)) => Ok(Request::Readiness),
         "ping" => Ok(Request::Ping),
         "auth" => match frame.token {
             Some(Value::String(token)) => Ok(Request::Auth { token }),

@@ -2,7 +2,7 @@
 //!
 //! Shutdown takes at most [`SHUTDOWN_TIMEOUT`] and has these steps:
 //! 1. Stop accepting connections, and report not ready.
-//! 2. Transfer leadership to other nodes.
+//! 2. Transfer leadership to other nodes, and commit the waiting read marks.
 //! 3. Respond to the frames already received, and close the sockets with code 1001.
 //! 4. Close the store.
 //!
@@ -69,6 +69,7 @@ use crate::ops::app::OpenConnections;
 use crate::ops::app::Phase;
 use crate::ops::app::SocketSlots;
 use crate::ops::drain::CloseSignals;
+use crate::ops::marks::Merger;
 use crate::ops::me::Watchers;
 use crate::presence::Presence;
 use crate::server::check::Exposure;
@@ -221,6 +222,7 @@ pub async fn serve(
             counters: Arc::clone(&counters),
         },
         watchers: Watchers::default(),
+        marks: Merger::default(),
         agents,
         executor,
         counters,
@@ -284,10 +286,12 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>, is_removed: bool) {
     let end = began + SHUTDOWN_TIMEOUT;
     tracing::info!(connections = app.open.count(), "stopping");
     phase.send_replace(Phase::Draining);
-    if tokio::time::timeout(DRAIN_MAX, app.node.drain())
-        .await
-        .is_err()
-    {
+    let (drained, _) = tokio::join!(
+        tokio::time::timeout(DRAIN_MAX, app.node.drain()),
+        // Clients resend the marks that this does not confirm.
+        tokio::time::timeout(DRAIN_MAX, app.marks.commit_all(app)),
+    );
+    if drained.is_err() {
         tracing::warn!("leadership transfer timed out");
     }
     phase.send_replace(Phase::Closing);
@@ -337,11 +341,12 @@ async fn refresh_credentials(app: Arc<App>) {
     tokio::join!(app.access.run(), app.tls.watch(&app.node));
 }
 
-/// Exchanges presence with the other nodes, and notifies local sockets of changes.
+/// Commits the read marks of sockets, and keeps `me` sockets current.
 async fn watch_memberships(app: Arc<App>) {
-    app.watchers.run(&app).await;
+    tokio::join!(app.marks.run(&app), app.watchers.run(&app));
 }
 
+/// Exchanges presence with the other nodes, and notifies local sockets of changes.
 async fn share_presence(app: Arc<App>) {
     let hub = &app.hub;
     hub.presence

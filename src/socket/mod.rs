@@ -189,6 +189,7 @@ pub async fn connect_many(
         sender.app.node.id(),
         sender.session,
         sender.username.as_str(),
+        sender.app.node.feature_level(),
     );
     Ok(accept(
         upgrade,

@@ -364,6 +364,11 @@ impl<C: Channels> Session<C> {
                 self.sender.count_idle_frame();
                 self.out.push(frames::pong());
             }
+            Ok(Request::Readiness) => {
+                self.sender.count_idle_frame();
+                let is_ready = self.sender.app.ready().is_ok();
+                self.out.push(frames::readiness(is_ready));
+            }
             _ => self.channels.take(&mut self.sender, frame, &mut self.out),
         }
         // Flush immediate responses before reading more, so that they cannot accumulate.

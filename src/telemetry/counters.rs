@@ -34,6 +34,12 @@ pub struct Counters {
     pub transactions: Counter,
     /// Signals that clients sent within their rate limits.
     pub signals: Counter,
+    /// Read marks that sockets sent, and that passed the first checks.
+    pub marks_in: Counter,
+    /// Those marks that were committed, after merging.
+    pub marks_committed: Counter,
+    /// The commands that committed them.
+    pub mark_commands: Counter,
     /// Message frames written to sockets.
     pub messages_out: Counter,
     /// Acknowledgements written to sockets.

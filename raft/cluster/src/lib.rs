@@ -65,6 +65,7 @@ pub use controllers::recovery::plan::LostChannel;
 pub use controllers::retention::preview::RetentionPreview;
 pub use groups::heads::ChannelHead;
 pub use groups::heads::Heads;
+pub use node::MarkCursor;
 pub use node::Node;
 pub use node::NotReady;
 pub use node::RepairError;

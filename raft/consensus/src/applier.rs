@@ -342,6 +342,7 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
                 | ChangeRule(_)
                 | CreateWithMembers(_)
                 | ChangeMember(_)
+                | MarkRead(_)
                 | ChangeBan(_)
                 | FinishBanCopies(_)
                 | Cluster(_)

@@ -87,6 +87,10 @@ impl Subscription {
         self.frames.try_recv().ok()
     }
 
+    pub fn mailbox(&self) -> Arc<Mailbox> {
+        Arc::clone(&self.mailbox)
+    }
+
     /// Rechecks the memberships if the caller's rights have changed.
     pub fn review(&self, caller: &Caller) {
         self.mailbox.post(|news| news.caller = Some(caller.clone()));
@@ -120,6 +124,7 @@ impl Feed {
         let News {
             heads,
             mut changed,
+            marked,
             mut must_reload,
             departed,
             has_lost_departures,
@@ -141,6 +146,9 @@ impl Feed {
             self.reload().await?;
         }
         self.refresh(changed).await?;
+        for ids in marked {
+            self.report_mark(ids).await?;
+        }
         let mut returned = BTreeSet::new();
         for (ids, seq) in heads {
             let Some(sent) = self.channels.get_mut(&ids).filter(|sent| seq > sent.head) else {
@@ -154,6 +162,22 @@ impl Feed {
             }
         }
         self.refresh(returned).await
+    }
+
+    /// Sends a mark that has advanced. A mark changes no right, so this checks none.
+    async fn report_mark(&mut self, ids: ChannelIds) -> Result<(), Problem> {
+        let Some(sent) = self.channels.get_mut(&ids).filter(|sent| sent.is_shown) else {
+            return Ok(());
+        };
+        let relation = self.app.node.relation(&self.me.user, ids);
+        let member = relation.map_err(read_failed)?.member;
+        let seq = member.map_or(0, |member| member.read_seq);
+        if seq > sent.member.read_seq {
+            sent.member.read_seq = seq;
+            let channel = Uuid::from_bytes(ids.1);
+            self.send(&MeFrame::Read { channel, seq }).await;
+        }
+        Ok(())
     }
 
     /// Takes a channel off the client's list. The next comparison adds it again if the user has returned.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! directory changes ─┐
-//!                    ├─▶ Watchers ─▶ one Mailbox per socket ─▶ Feed ─▶ frames
+//! read marks ────────┼─▶ Watchers ─▶ one Mailbox per socket ─▶ Feed ─▶ frames
 //! heads, each second ┘
 //! ```
 
@@ -20,6 +20,7 @@ use accord_raft::names::Username;
 use uuid::Uuid;
 
 pub use feed::Subscription;
+pub use watchers::Mailbox;
 pub use watchers::Watchers;
 
 use super::app::App;

@@ -1,9 +1,9 @@
-//! Tells the feeds of this node's `me` sockets which memberships and heads have changed.
+//! Tells the feeds of this node's `me` sockets which memberships, read marks and heads have changed.
 //!
 //! Heads are polled, so a commit does no work for unread counts. Each tick reads the heads of the channels that
 //! are awake, and of some sleeping ones, which a partition may have hidden while they were awake.
 //!
-//! Invariant: a mailbox holds at most one head per watched channel, [`CHANGES_MAX`] changes and
+//! Invariant: a mailbox holds at most one head per watched channel, [`CHANGES_MAX`] changes, as many marks, and
 //! [`DEPARTURES_KEPT`] departures.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use accord_raft::Heads;
+use accord_raft::MarkCursor;
 use accord_raft::lock;
+use accord_raft::machine::directory::MarkRead;
 use accord_raft::machine::directory::departures::DEPARTURES_KEPT;
 use accord_raft::machine::directory::departures::Departure;
 use accord_raft::machine::directory::members::ChannelIds;
@@ -40,6 +42,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct News {
     pub(super) heads: BTreeMap<ChannelIds, u64>,
     pub(super) changed: BTreeSet<ChannelIds>,
+    /// The channels in which only the read mark may have changed.
+    pub(super) marked: BTreeSet<ChannelIds>,
     pub(super) must_reload: bool,
     /// The channels that have left the user's list. They may have returned since.
     pub(super) departed: BTreeSet<ChannelIds>,
@@ -50,8 +54,10 @@ pub(super) struct News {
 }
 
 #[derive(Debug)]
-pub(super) struct Mailbox {
+pub struct Mailbox {
     news: Mutex<News>,
+    /// The socket's own marks on their way to the log, at most one per membership.
+    own_marks: Mutex<BTreeMap<ChannelIds, u64>>,
     has_news: Notify,
     /// The departures up to this number happened before the socket opened.
     old_departures: u64,
@@ -61,9 +67,36 @@ impl Mailbox {
     pub(super) fn new(old_departures: u64) -> Mailbox {
         Mailbox {
             news: Mutex::default(),
+            own_marks: Mutex::default(),
             has_news: Notify::new(),
             old_departures,
         }
+    }
+
+    /// Makes the feed ignore a mark that the socket has sent itself, because it gets a confirmation instead.
+    pub fn skip_mark(&self, channel: ChannelIds, seq: u64) {
+        lock(&self.own_marks).insert(channel, seq);
+    }
+
+    /// Makes the feed compare a channel's read mark with the one that it has sent.
+    pub fn recheck_mark(&self, channel: ChannelIds) {
+        self.take_own_mark(channel, u64::MAX);
+        self.post(|news| match news.marked.len() < CHANGES_MAX {
+            true => news.marked.extend([channel]),
+            false => news.must_reload = true,
+        });
+    }
+
+    /// Removes and returns the socket's own mark, unless it is above `seq`.
+    fn take_own_mark(&self, channel: ChannelIds, seq: u64) -> Option<u64> {
+        let mut own = lock(&self.own_marks);
+        let taken = own.get(&channel).copied().filter(|own| *own <= seq)?;
+        own.remove(&channel);
+        if own.is_empty() {
+            // An emptied `BTreeMap` keeps its root node.
+            own.clear();
+        }
+        Some(taken)
     }
 
     pub(super) fn post(&self, add: impl FnOnce(&mut News)) {
@@ -102,7 +135,11 @@ fn address(mailbox: &Arc<Mailbox>) -> usize {
 impl Watchers {
     /// Runs until the future is dropped.
     pub async fn run(&self, app: &App) {
-        tokio::join!(self.follow_relations(app), self.poll_heads(app));
+        tokio::join!(
+            self.follow_relations(app),
+            self.follow_marks(app),
+            self.poll_heads(app)
+        );
     }
 
     pub(super) fn add_user(&self, user: &str, mailbox: &Arc<Mailbox>) {
@@ -170,10 +207,35 @@ impl Watchers {
             }
             match changes {
                 Some(changes) => self.post_changes(changes),
-                None => {
-                    for mailbox in lock(&self.users).values().flat_map(Mailboxes::values) {
-                        mailbox.post(|news| news.must_reload = true);
-                    }
+                None => self.post_reload(),
+            }
+        }
+    }
+
+    async fn follow_marks(&self, app: &App) {
+        let mut cursor = MarkCursor::default();
+        loop {
+            let post = |marks: &MarkRead<'_>| self.post_marks(marks);
+            match app.node.follow_marks(&mut cursor, post).await {
+                Ok(true) => {}
+                Ok(false) => self.post_reload(),
+                Err(_) => pause(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    fn post_reload(&self) {
+        for mailbox in lock(&self.users).values().flat_map(Mailboxes::values) {
+            mailbox.post(|news| news.must_reload = true);
+        }
+    }
+
+    fn post_marks(&self, marks: &MarkRead<'_>) {
+        let users = lock(&self.users);
+        for (channel, user, seq) in marks.marks() {
+            for mailbox in users.get(user).into_iter().flat_map(Mailboxes::values) {
+                if mailbox.take_own_mark(channel, seq) != Some(seq) {
+                    mailbox.recheck_mark(channel);
                 }
             }
         }
@@ -286,6 +348,21 @@ mod tests {
         watchers.post_departures(departures.map(|(n, user)| departure(n, user)).into());
         let expected = BTreeSet::from([departure(7, "ada").channel]);
         assert_eq!(lock(&mailbox.news).departed, expected);
+    }
+
+    #[test]
+    fn a_socket_gets_only_the_marks_of_its_user_s_other_devices() {
+        let (watchers, mailbox) = watching();
+        let channel = |number| ([0; 16], [number; 16]);
+        mailbox.skip_mark(channel(1), 5);
+        mailbox.skip_mark(channel(2), 5);
+        let mut marks = MarkRead::default();
+        for (number, user, seq) in [(1, "ada", 5), (2, "ada", 6), (3, "bea", 5), (4, "ada", 5)] {
+            marks.push(channel(number), user, seq);
+        }
+        watchers.post_marks(&marks);
+        assert_eq!(lock(&mailbox.news).marked, [2, 4].map(channel).into());
+        assert!(lock(&mailbox.own_marks).is_empty());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 
+use accord_raft::Channel;
 use accord_raft::Reservation;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
@@ -73,6 +74,12 @@ impl Joined {
             channel: entry.subscription.channel(),
             may_write: entry.may_write,
         })
+    }
+
+    /// Returns a joined channel with the newest `seq` that this node has received for it.
+    pub fn head(&self, channel: Uuid) -> Option<(&Arc<Channel>, u64)> {
+        let subscription = &self.channels[index(&self.channels, channel)?].subscription;
+        Some((subscription.channel(), subscription.head().seq))
     }
 
     /// Adds a channel that is not joined yet, and queues its `joined` frame.

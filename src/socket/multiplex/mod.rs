@@ -1,12 +1,14 @@
 //! The multiplexed socket, `/api/connect`, which carries many channels (docs/adr/0032).
 //!
 //! Invariants:
-//! - The frames of one channel are handled and acknowledged in the order in which they arrived.
+//! - The frames of one channel are handled and acknowledged in the order in which they arrived. Read marks
+//!   need no order, and are the exception.
 //! - A delay or rejection in one channel neither closes the socket nor stops it from reading.
 
 mod behind;
 mod joined;
 mod joining;
+mod marks;
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -32,6 +34,8 @@ use crate::delivery::Page;
 use crate::delivery::encode::Framing;
 use crate::delivery::encode::named;
 use crate::ops::app::App;
+use crate::ops::marks::Inbox;
+use crate::ops::marks::Reply;
 use crate::ops::me;
 use crate::protocol::close::Close;
 use crate::protocol::problem::Kind;
@@ -65,6 +69,8 @@ pub struct Multiplex {
     unacked: Vec<(Uuid, Unacked<PendingPost>)>,
     /// The changes to the user's memberships, on a socket with `me=true`.
     me: Option<Box<me::Subscription>>,
+    /// Allocated at the first read mark.
+    marks: Option<Arc<Inbox>>,
 }
 
 pub enum Change {
@@ -73,6 +79,7 @@ pub enum Change {
     Page(Uuid, Page),
     /// `None` if the memberships can no longer be followed.
     Me(Option<Bytes>),
+    Marks(Vec<Reply>),
     Wakeup,
 }
 
@@ -83,6 +90,7 @@ impl Multiplex {
             joined: Joined::new(),
             unacked: Vec::new(),
             me: me.map(Box::new),
+            marks: None,
         }
     }
 
@@ -94,6 +102,11 @@ impl Multiplex {
         request: Request,
         out: &mut Out,
     ) -> Result<(), Problem> {
+        if let Some(mark) = marks::parse(sender, channel, nonce.as_deref(), &request)? {
+            let mailbox = || self.me.as_ref().map(|me| me.mailbox());
+            let inbox = self.marks.get_or_insert_with(|| Inbox::new(mailbox()));
+            return marks::submit(sender, inbox, self.joined.head(channel), mark, out);
+        }
         // A signal must not take the place of a write in the queue of a join.
         if request.own_limit() == Some(OwnLimit::Signal)
             && (!sender.admit_signal() || self.joining.has(channel))
@@ -161,8 +174,15 @@ impl Multiplex {
             }
             (Request::Signal(data), Some(target)) => sender.signal(target, &data),
             (Request::Typing, Some(target)) => sender.typing(target),
-            // The session and `check_conditions` have handled these.
-            (Request::Ping | Request::Auth { .. } | Request::Conditional(..), Some(_)) => Ok(()),
+            // The session, `marks` and `check_conditions` have handled these.
+            (
+                Request::Ping
+                | Request::Readiness
+                | Request::Read { .. }
+                | Request::Auth { .. }
+                | Request::Conditional(..),
+                Some(_),
+            ) => Ok(()),
         }
     }
 
@@ -249,6 +269,9 @@ impl Multiplex {
         if let Some(Poll::Ready(frame)) = self.me.as_mut().map(|me| me.poll_frame(context)) {
             return Poll::Ready(Change::Me(frame));
         }
+        if let Some(Poll::Ready(replies)) = self.marks.as_ref().map(|inbox| inbox.poll(context)) {
+            return Poll::Ready(Change::Marks(replies));
+        }
         pin!(self.joined.outlet.news())
             .poll(context)
             .map(|()| Change::Wakeup)
@@ -313,6 +336,9 @@ impl Channels for Multiplex {
             Change::Join(attempt) => self.end_join(sender, *attempt, out),
             Change::Page(channel, page) => self.joined.apply_page(&sender.app, channel, page, out),
             Change::Me(frame) => out.push(frame.ok_or(Close::MEMBERSHIPS_UNAVAILABLE)?),
+            Change::Marks(replies) => {
+                out.extend(replies.into_iter().map(|it| marks::encode(sender, it)));
+            }
             Change::Wakeup => {}
         }
         Ok(())

@@ -438,6 +438,29 @@ fn names_in_the_change_logs_of_level_10_are_erased_after_the_upgrade() {
 }
 
 #[test]
+fn marks_on_a_socket_wait_for_the_upgrade() {
+    run(120, async {
+        let cluster = start_nodes_from(1, LEVEL_8).await;
+        let api = cluster.api(1);
+        let channel = first_channel(&api).await;
+        for is_finalized in [false, true] {
+            let socket = api.connect_raw("/api/connect?username=ada", &[]).await;
+            let mut socket = socket.unwrap();
+            let hello = socket.frame().await.unwrap().raw;
+            assert_eq!(hello["features"].is_array(), is_finalized);
+            crate::multiplex::ask(&mut socket, "read", &channel, json!({"seq": 1})).await;
+            let response = socket.frame().await.unwrap().raw;
+            match is_finalized {
+                true => assert_eq!(response["type"], "read"),
+                false => assert_eq!(response["status"], 501),
+            }
+            let finalized = api.send("POST", "/api/cluster/upgrade", &[], "").await;
+            assert_eq!(finalized.unwrap().status, 200);
+        }
+    });
+}
+
+#[test]
 fn state_and_signals_wait_for_the_upgrade() {
     run(120, async {
         let cluster = start_nodes_from(1, LEVEL_8).await;

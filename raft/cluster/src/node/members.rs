@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use accord_machine::directory;
 use accord_machine::directory::ChangeMember;
+use accord_machine::directory::MARKS_LEVEL;
+use accord_machine::directory::MarkRead;
 use accord_machine::directory::Object;
 use accord_machine::directory::Profile;
 use accord_machine::directory::SetDisplayName;
@@ -155,6 +157,13 @@ impl Node {
         channel: ChannelIds,
         change: Change,
     ) -> ExecuteResult<ChangeMember<'a>> {
+        if let Change::Read { seq } = change
+            && self.check_level(MARKS_LEVEL).is_ok()
+        {
+            let mut marks = MarkRead::default();
+            marks.push(channel, user.as_str(), seq);
+            return Ok(self.mark_read(&marks).await?);
+        }
         let operation = ChangeMember {
             user: user.as_str(),
             channel,

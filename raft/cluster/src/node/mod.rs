@@ -10,6 +10,7 @@ mod ephemeral;
 mod health;
 mod links;
 mod lost_results;
+mod marks;
 mod members;
 mod metrics;
 mod objects;
@@ -52,6 +53,7 @@ use crate::witness::ChannelEra;
 use reads::HeadsSeen;
 use state_hash::StateHashes;
 
+pub use marks::MarkCursor;
 pub use ready::NotReady;
 pub use repair::RepairError;
 

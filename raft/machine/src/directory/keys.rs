@@ -46,6 +46,7 @@
 //! | `37` node u64 BE, number u8 | the results of a part, see `session/results.rs` |
 //! | `38` | the number of the last change to a channel ban |
 //! | `39` group u64 BE | the ban changes that the channel may lack |
+//! | `3d` | the number of read marks that `MarkRead` commands have carried |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -98,6 +99,7 @@ const DEPARTURE_TAG: u8 = 0x36;
 pub(super) const PART_RESULTS_TAG: u8 = 0x37;
 const BAN_REVISION_TAG: u8 = 0x38;
 const BAN_COPIES_TAG: u8 = 0x39;
+const MARK_COUNT_TAG: u8 = 0x3d;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -335,6 +337,10 @@ pub(super) fn relation_revision() -> Vec<u8> {
 
 pub(super) fn relation_change(slot: u64) -> Vec<u8> {
     key(RELATION_CHANGE_TAG, &[&slot.to_be_bytes()])
+}
+
+pub(super) fn mark_count() -> Vec<u8> {
+    vec![MARK_COUNT_TAG]
 }
 
 pub(super) fn departure_count() -> Vec<u8> {

@@ -8,7 +8,8 @@
 //! - A rule is in the user's row or in a relation, never in both.
 //! - A channel's list of members agrees with the relations.
 //! - In a private or direct channel, a user is a member if and only if the grant allows reading.
-//! - Each change increments the revision. The last [`CHANGES_KEPT`] changes are recorded.
+//! - Each change increments the revision, except for the marks of a [`MarkRead`](super::MarkRead). The last
+//!   [`CHANGES_KEPT`] changes are recorded.
 
 use accord_types::Table;
 use bincode::{Decode, Encode};
@@ -168,6 +169,33 @@ pub fn changed(
     let key = keys::relation_change(revision % CHANGES_KEPT);
     let slot: Option<(u64, _)> = get(view, &key, VERSION, "relation change")?;
     Ok(slot.and_then(|(stored, change)| (stored == revision).then_some(change)))
+}
+
+/// Returns the number of marks that [`MarkRead`](super::MarkRead) commands have added to the log.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn mark_count(view: &dyn View) -> Result<u64, MachineError> {
+    Ok(get(view, &keys::mark_count(), VERSION, "mark count")?.unwrap_or(0))
+}
+
+/// Advances read marks. It creates no relation, so it need not check that a channel still exists.
+pub(super) fn advance_marks<'a>(
+    rows: &mut Overlay<'_>,
+    marks: impl Iterator<Item = (ChannelIds, &'a str, u64)>,
+) -> Result<(), MachineError> {
+    let mut count = mark_count(rows)?;
+    for (channel, user, seq) in marks {
+        count += 1;
+        let key = keys::relation(user, channel);
+        let mut relation: Relation = get(rows, &key, VERSION, "relation")?.unwrap_or_default();
+        if let Some(member) = relation.member.as_mut().filter(|it| it.read_seq < seq) {
+            member.read_seq = seq;
+            put(rows, key, VERSION, &relation);
+        }
+    }
+    put(rows, keys::mark_count(), VERSION, &count);
+    Ok(())
 }
 
 /// Whether the user may gain another relation.

@@ -88,6 +88,8 @@ pub const DEPARTURES_LEVEL: u32 = 10;
 pub const CHECKED_LEVEL: u32 = 11;
 /// The feature level from which sessions store results.
 pub const RESULTS_LEVEL: u32 = 11;
+/// The feature level that introduced [`MarkRead`].
+pub const MARKS_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

@@ -5,6 +5,7 @@ mod direct;
 mod durability;
 mod lagging;
 mod names;
+mod socket_marks;
 mod unread;
 
 use accord_jepsen::{Api, ChannelRef, Response, Socket, wait_until};

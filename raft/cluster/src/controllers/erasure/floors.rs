@@ -92,6 +92,8 @@ fn observe_directory(erasure: &Erasure) -> Option<Observed> {
     let replica = erasure.groups.directory().open_replica()?;
     Some(Observed {
         revision: members::revision(&replica.rows).ok()?,
+        marks: members::mark_count(&replica.rows).ok()?,
+        is_disk_short: erasure.ctx.store.space() < Space::Ample,
         applied: replica.consensus.group().applied()?.index,
         now_ms: erasure.ctx.now_ms(),
         backup_ms: Backups::of(&replica.rows).ok()?.newest_ms,

@@ -1,9 +1,11 @@
 //! Decides when to delete the directory's old log entries, which read marks add without end. Pure.
 //!
 //! A backup can restore a point in time only if it has the log since the previous backup. So a cluster that
-//! takes backups keeps the entries until a backup has them, up to a limit.
+//! takes backups keeps the entries until a backup has them. Changes to relations end that wait at a limit. Read
+//! marks do so only on a disk that is short of space.
 
-/// The number of changes to relations after which the entries before them are due. They take about 8 MB.
+/// The number of changes to relations and read marks after which the entries before them are due. They take up
+/// to about 8 MB.
 const STEP_CHANGES: u64 = 100_000;
 /// The number of further steps for which due entries wait for a backup.
 const BACKUP_STEPS_MAX: u64 = 40;
@@ -13,10 +15,19 @@ const BACKUP_STEPS_MAX: u64 = 40;
 pub(super) struct Observed {
     /// The revision of the last change to a relation.
     pub(super) revision: u64,
+    /// The number of read marks, which the revision does not count.
+    pub(super) marks: u64,
+    pub(super) is_disk_short: bool,
     pub(super) applied: u64,
     pub(super) now_ms: u64,
     /// The start of the newest finished backup.
     pub(super) backup_ms: Option<u64>,
+}
+
+impl Observed {
+    fn step(self, counts_marks: bool) -> u64 {
+        (self.revision + if counts_marks { self.marks } else { 0 }) / STEP_CHANGES
+    }
 }
 
 #[derive(Debug, Default)]
@@ -31,7 +42,7 @@ impl MarkLog {
     /// Returns the index below which entries can be deleted now. It comes from an earlier pass, so that a
     /// follower that is slightly behind still gets its entries from the log.
     pub(super) fn floor(&mut self, now: Observed) -> Option<u64> {
-        let step = now.revision / STEP_CHANGES;
+        let step = now.step(true);
         let Some(due) = self.due else {
             if step > self.step {
                 (self.step, self.due) = (step, Some(now));
@@ -41,7 +52,10 @@ impl MarkLog {
         let awaits_backup = now
             .backup_ms
             .is_some_and(|backup_ms| backup_ms <= due.now_ms);
-        if awaits_backup && step < self.step + BACKUP_STEPS_MAX {
+        let waited = now
+            .step(now.is_disk_short)
+            .saturating_sub(due.step(now.is_disk_short));
+        if awaits_backup && waited < BACKUP_STEPS_MAX {
             return None;
         }
         self.due = None;
@@ -57,6 +71,8 @@ mod tests {
     fn at(steps: u64, moment: u64, backup_ms: Option<u64>) -> Observed {
         Observed {
             revision: steps * STEP_CHANGES,
+            marks: 0,
+            is_disk_short: false,
             applied: moment,
             now_ms: moment,
             backup_ms,
@@ -81,6 +97,24 @@ mod tests {
             floors,
             [None, None, None, Some(3), None, None, None, Some(7)]
         );
+    }
+
+    #[test]
+    fn read_marks_wait_for_a_backup_unless_the_disk_is_short() {
+        let marked = |steps: u64, moment, backup_ms| Observed {
+            marks: steps * STEP_CHANGES,
+            ..at(0, moment, Some(backup_ms))
+        };
+        let mut log = MarkLog::default();
+        assert_eq!(log.floor(marked(1, 10, 5)), None);
+        assert_eq!(log.floor(marked(1_000, 20, 5)), None);
+        assert_eq!(log.floor(marked(1_000, 30, 25)), Some(10));
+        assert_eq!(log.floor(marked(1_000, 40, 25)), None);
+        let short = Observed {
+            is_disk_short: true,
+            ..marked(1_000 + BACKUP_STEPS_MAX, 50, 25)
+        };
+        assert_eq!(log.floor(short), Some(40));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod cluster;
 mod create;
 mod delete;
 mod forget;
+mod marks;
 mod member;
 mod membership;
 mod profile;
@@ -18,6 +19,7 @@ pub use cluster::*;
 pub use create::*;
 pub use delete::*;
 pub use forget::*;
+pub use marks::*;
 pub use member::*;
 pub use membership::*;
 pub use profile::*;
@@ -53,6 +55,7 @@ commands! {
         ForgetNames(ForgetNames),
         ChangeBan(ChangeBan<'a>),
         FinishBanCopies(FinishBanCopies),
+        MarkRead(MarkRead<'a>),
     }
 }
 

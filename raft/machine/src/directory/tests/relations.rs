@@ -193,6 +193,50 @@ fn a_purge_leaves_no_relation() {
     assert_eq!(rows_of(&directory, 0x2e, 0x30), []);
 }
 
+fn mark_read<'a>(marks: &[(Visibility, &'a str, u64)]) -> Command<'a> {
+    let mut operation = MarkRead::default();
+    for &(visibility, user, seq) in marks {
+        operation.push(ids(visibility), user, seq);
+    }
+    Command::MarkRead(operation)
+}
+
+#[test]
+fn golden_batch_of_marks() {
+    let command = mark_read(&[(Visibility::Public, "a", 9), (Visibility::Public, "ab", 7)]);
+    let (server, id) = ids(Visibility::Public);
+    assert_eq!(
+        codec::encode(&command),
+        [&[18, 1][..], &server, &id, b"\x02\x01a\x09\x02ab\x07"].concat()
+    );
+    let mut directory = with_channels();
+    directory.ask(&[command]);
+    assert_eq!(rows_of(&directory, 0x3d, 0x3d), [(vec![0x3d], vec![1, 2])]);
+}
+
+#[test]
+fn a_batch_of_marks_only_advances_the_marks_of_members() {
+    use Visibility::{Direct, Private, Public};
+    let mut directory = with_channels();
+    let others = |directory: &Directory| rows_of(directory, 0x2f, 0x36);
+    let before = others(&directory);
+    directory.ask(&[mark_read(&[
+        (Public, "a", 9),
+        (Public, "a", 4),
+        (Public, "ab", 5),
+        (Direct, "a", 2),
+    ])]);
+    let too_many = [(Private, "a", 1); MARKS_PER_COMMAND_MAX + 1];
+    directory.ask(&[mark_read(&too_many)]);
+    let mark = |user, visibility| {
+        let relation = members::relation(directory.rows(), user, ids(visibility)).unwrap();
+        relation.map(|it| it.member.unwrap().read_seq)
+    };
+    assert_eq!(Visibility::ALL.map(|it| mark("a", it)), [9, 0, 2].map(Some));
+    assert_eq!(mark("ab", Public), None);
+    assert_eq!(others(&directory), before, "no change log has an entry");
+}
+
 #[test]
 fn read_marks_overwrite_a_bounded_number_of_rows() {
     let mut directory = with_channels();
