@@ -62,6 +62,10 @@ type ServerFrame = {
     type: "hello";
     node: number;
     username: string;
+    features?: string[];
+} | {
+    type: "pong";
+    ready?: boolean;
 } | {
     type: "expiring";
     in_ms: number;
@@ -683,6 +687,10 @@ declare class Connection {
     routes: Map<string | undefined, Route>;
     /** @type {MeRoute | undefined} */
     me: MeRoute | undefined;
+    /** @type {MarkRoute | undefined} */
+    marks: MarkRoute | undefined;
+    /** @type {string[]} From the latest `hello`. */
+    features: string[];
     /** Whether the next socket asks for the frames of the user's memberships. */
     wantsMe: boolean;
     /** Whether the latest socket has asked for them. */
@@ -726,10 +734,17 @@ type MeRoute = {
     onFrame(frame: MeFrame): void;
     onDialFailure(): void;
 };
+type MarkRoute = {
+    onState(): void;
+    onFrame(frame: ServerFrame): boolean;
+};
 
 declare class ReadMarks {
-    /** @param {import("./connection.js").Settings} settings */
-    constructor(settings: Settings);
+    /**
+     * @param {import("./connection.js").Settings} settings
+     * @param {import("./connection.js").Connection} connection
+     */
+    constructor(settings: Settings, connection: Connection);
     /**
      * The live list of memberships, if the application uses one.
      * @type {{has(id: string): boolean, advance(id: string, seq: number, head: number): void} | undefined}
@@ -739,18 +754,15 @@ declare class ReadMarks {
         advance(id: string, seq: number, head: number): void;
     } | undefined;
     /**
-     * @param {string} id
      * @param {Mark} mark
      * @returns {Promise<void>} Resolves once this mark or a higher one is stored.
      */
-    set(id: string, mark: Mark): Promise<void>;
+    set(mark: Mark): Promise<void>;
     /**
      * Advances the mark to the user's own message, if the user is a member. It never fails.
-     * @param {string} id
-     * @param {string} path
-     * @param {number} seq
+     * @param {Mark} mark
      */
-    posted(id: string, path: string, seq: number): Promise<void>;
+    posted(mark: Mark): Promise<void>;
     /** Catches up with a change of the memberships. */
     review(): void;
     /** Lets the next post look up the memberships, because this client may have added one. */
@@ -762,7 +774,9 @@ declare class ReadMarks {
  * `head` is a `seq` that is known to exist.
  */
 type Mark = {
+    id: string;
     path: string;
+    era?: string;
     seq: number;
     head: number;
 };
@@ -1111,7 +1125,8 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
      */
     thread(seq: number): Thread;
     /**
-     * Advances the user's read mark. Call it as often as you like; it limits its own rate.
+     * Advances the user's read mark. Call it as often as you like; it limits its own rate. It resolves when the
+     * mark is stored, which can take seconds on a busy node.
      * @param {number} [seq] Default: the newest message that has arrived.
      */
     markRead(seq?: number): Promise<void>;

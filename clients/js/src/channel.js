@@ -121,7 +121,7 @@ export class Channel extends StateEmitter {
       lacksState: () => this.#lacksState(),
       replayed: () => this.#backfill.run(),
       activity: (frame) => this.#activity(frame),
-      posted: (seq) => host.marks.posted(id, this.#path, seq),
+      posted: (seq) => this.#posted(seq),
       failed: (pending, error) => this.emit("failed", { pending, error }),
       gap: (error) => this.#gap(error),
     });
@@ -179,7 +179,7 @@ export class Channel extends StateEmitter {
       // An older node takes the frame for a malformed one.
       throw error.status === 400 && (await this.#lacksState()) ? unsupported() : error;
     });
-    if (result.message) this.#host.marks.posted(this.id, this.#path, result.message.seq);
+    if (result.message) this.#posted(result.message.seq);
     return { ...result, sums: dictionary(result.sums) };
   }
 
@@ -231,7 +231,7 @@ export class Channel extends StateEmitter {
       { key, headers: { "If-Match": `"${ifMatch}"` } },
       this.#subscription.era,
     );
-    this.#host.marks.posted(this.id, this.#path, message.seq);
+    this.#posted(message.seq);
     return message;
   }
 
@@ -347,14 +347,20 @@ export class Channel extends StateEmitter {
   }
 
   /**
-   * Advances the user's read mark. Call it as often as you like; it limits its own rate.
+   * Advances the user's read mark. Call it as often as you like; it limits its own rate. It resolves when the
+   * mark is stored, which can take seconds on a busy node.
    * @param {number} [seq] Default: the newest message that has arrived.
    */
   async markRead(seq = this.#subscription.seq) {
     checkIntegers({ seq }, 0);
     // Before the join, the position may be only the `after` option.
     const head = this.state.status === "joined" ? this.#subscription.seq : 0;
-    await this.#host.marks.set(this.id, { path: this.#path, seq, head });
+    await this.#host.marks.set({ id: this.id, path: this.#path, era: this.#subscription.era, seq, head });
+  }
+
+  /** @param {number} seq */
+  #posted(seq) {
+    this.#host.marks.posted({ id: this.id, path: this.#path, era: this.#subscription.era, seq, head: seq });
   }
 
   /** Tells the others that the user is typing. Call it at every key; it limits its own rate. */

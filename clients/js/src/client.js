@@ -72,11 +72,11 @@ export class Accord extends Emitter {
       tokens: new Tokens(token),
     };
     this.setNodes(urls);
-    this.#marks = new ReadMarks(this.#settings);
     this.#connection = new Connection(this.#settings, (state) => {
       if (state.status === "closed") this.#marks.close();
       this.emit("state", state);
     });
+    this.#marks = new ReadMarks(this.#settings, this.#connection);
   }
 
   /** @returns {ConnectionState} Immutable; replaced at each change. */
@@ -280,7 +280,7 @@ export class Accord extends Emitter {
    */
   async markRead(server, id, seq) {
     checkIntegers({ seq: seq ?? -1 }, 0);
-    await this.#marks.set(parseId(id), { path: channelPath(server, id), seq, head: 0 });
+    await this.#marks.set({ id: parseId(id), path: channelPath(server, id), seq, head: 0 });
   }
 
   /**

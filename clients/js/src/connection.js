@@ -20,6 +20,7 @@ import { ABNORMAL, Socket } from "./socket.js";
  */
 /** @typedef {{onState(): void, onFrame(frame: ServerFrame): void, isReplaying: boolean}} Route */
 /** @typedef {{onState(): void, onFrame(frame: MeFrame): void, onDialFailure(): void}} MeRoute */
+/** @typedef {{onState(): void, onFrame(frame: ServerFrame): boolean}} MarkRoute */
 
 /** Accord's own close codes are this plus an HTTP status. */
 export const STATUS_CODES = 4000;
@@ -48,6 +49,10 @@ export class Connection {
   routes = new Map();
   /** @type {MeRoute | undefined} */
   me;
+  /** @type {MarkRoute | undefined} */
+  marks;
+  /** @type {string[]} From the latest `hello`. */
+  features = [];
   /** Whether the next socket asks for the frames of the user's memberships. */
   wantsMe = false;
   /** Whether the latest socket has asked for them. */
@@ -65,6 +70,7 @@ export class Connection {
   #retry = new Timer();
   #renewal = new Timer();
   #readiness = new Timer();
+  #wasUnready = false;
   #isWaiting = false;
   #failures = 0;
   #refusals = 0;
@@ -202,7 +208,10 @@ export class Connection {
    */
   #receive(frame, url) {
     this.#settings.reachability.onFrame();
+    const isForMark = this.marks?.onFrame(frame);
     if (frame.type === "hello") {
+      this.features = frame.features ?? [];
+      this.#wasUnready = false;
       this.#refusals = 0;
       this.#acceptedToken = this.#token;
       this.#watch(url);
@@ -214,13 +223,15 @@ export class Connection {
         node: { id: frame.node, url },
         username: this.state.username ?? frame.username,
       });
+    } else if (frame.type === "pong") {
+      if (frame.ready !== undefined) this.#observe(!frame.ready);
     } else if (frame.type === "expiring") {
       this.#renewWithin(frame.in_ms);
     } else if (frame.type === "authenticated") {
       this.#acceptedToken = this.#token;
     } else if (ME_FRAMES.includes(frame.type)) {
       this.me?.onFrame(/** @type {any} */ (frame));
-    } else if (!this.#answersEarlierJoin(frame)) {
+    } else if (!isForMark && !this.#answersEarlierJoin(frame)) {
       this.routes.get(frame.channel)?.onFrame(frame);
     }
   }
@@ -240,18 +251,32 @@ export class Connection {
   }
 
   /**
-   * A node that is cut off from its peers still answers pings. One 503 may be only an election.
+   * A node that is cut off from its peers still answers pings. Older nodes report that only over HTTP.
    * @param {string} url
    */
-  #watch(url, wasUnready = false) {
+  #watch(url) {
     const { nodes, readinessMs, timeoutMs } = this.#settings;
     const socket = this.#socket;
     this.#readiness.set(readinessMs, async () => {
-      const isUnreadyNow = nodes.urls.length > 1 && (await isUnready(url, timeoutMs));
+      const hasChoice = nodes.urls.length > 1;
+      if (this.features.includes("readiness")) {
+        if (hasChoice) this.send({ type: "ping", readiness: true });
+        return this.#watch(url);
+      }
+      const isUnreadyNow = hasChoice && (await isUnready(url, timeoutMs));
       if (socket !== this.#socket) return;
-      this.#watch(url, isUnreadyNow);
-      if (wasUnready && isUnreadyNow) this.failOver();
+      this.#watch(url);
+      this.#observe(isUnreadyNow);
     });
+  }
+
+  /**
+   * Leaves a node that is not ready twice in a row. Once may be only an election.
+   * @param {boolean} isUnreadyNow
+   */
+  #observe(isUnreadyNow) {
+    if (this.#wasUnready && isUnreadyNow) this.failOver();
+    this.#wasUnready = isUnreadyNow;
   }
 
   /**
@@ -307,6 +332,7 @@ export class Connection {
   /** @param {Partial<ConnectionState>} change */
   #update(change) {
     this.state = { ...this.state, ...change };
+    this.marks?.onState();
     this.#onState(this.state);
     for (const route of this.routes.values()) route.onState();
     this.me?.onState();

@@ -24,7 +24,8 @@
 
 /**
  * @typedef {{channel?: string, nonce?: string} & (
- *   | {type: "hello", node: number, username: string}
+ *   | {type: "hello", node: number, username: string, features?: string[]}
+ *   | {type: "pong", ready?: boolean}
  *   | {type: "expiring", in_ms: number}
  *   | {type: "authenticated"}
  *   | {type: "joined", seq: number, pos?: string, era?: string} & Presence

@@ -1,14 +1,20 @@
 // Sends the user's read marks: those that the application sets, and those of the user's own posts.
 //
-// Invariant: one mark is in flight at a time, and a channel has at most one that waits. Marks therefore use a small
-// part of the user's rate limit, however fast the user reads or posts.
+// They travel on the socket. With an older node, before the first connection and after `close`, they are requests.
+//
+// Invariant: a channel has at most one mark in flight and one that waits, and one request runs at a time. Marks
+// therefore use a small part of the user's rate limit, however fast the user reads or posts.
 
 import { AccordError } from "./error.js";
+import { MarkFrames } from "./mark-frames.js";
 import { MY_CHANNELS } from "./memberships.js";
 import { asUser, isEmpty, listPage, request } from "./rest.js";
 import { abortable, backgroundTimeout, backoffMs, isTransient, Timer } from "./retry.js";
 
-/** @typedef {{path: string, seq: number, head: number}} Mark `head` is a `seq` that is known to exist. */
+/**
+ * @typedef {{id: string, path: string, era?: string, seq: number, head: number}} Mark
+ * `head` is a `seq` that is known to exist.
+ */
 /** @typedef {Mark & {failures: number, done: Promise<void>, settle(outcome?: Promise<void>): void}} Queued */
 
 /** The pause between two marks. */
@@ -31,8 +37,14 @@ export class ReadMarks {
    */
   list;
   #settings;
-  /** @type {Map<string, Queued>} By the channel's id. */
+  #connection;
+  #frames;
+  /** @type {Map<string, Queued>} By channel and era, because the numbers of two eras cannot be compared. */
   #queue = new Map();
+  /** @type {Map<string, Queued>} Likewise. */
+  #inFlight = new Map();
+  /** @type {BroadcastChannel | undefined} Shows a mark in the user's other tabs before it is stored. */
+  #tabs;
   /** @type {Map<string, Mark>} The latest post in each channel of which the user may not be a member. */
   #posts = new Map();
   /** @type {{has(id: string): boolean}} The result of the last lookup. */
@@ -48,50 +60,59 @@ export class ReadMarks {
   /** Ends the requests. */
   #closed = new AbortController();
 
-  /** @param {import("./connection.js").Settings} settings */
-  constructor(settings) {
+  /**
+   * @param {import("./connection.js").Settings} settings
+   * @param {import("./connection.js").Connection} connection
+   */
+  constructor(settings, connection) {
     this.#settings = settings;
+    this.#connection = connection;
+    this.#frames = new MarkFrames(connection);
+    globalThis.document?.addEventListener?.("visibilitychange", this.#flush);
+    if (!globalThis.document || !globalThis.BroadcastChannel) return;
+    this.#tabs = new BroadcastChannel("accord-marks");
+    this.#tabs.onmessage = ({ data: { username, id, seq, head } }) => {
+      if (username === connection.state.username) this.list?.advance(id, seq, head);
+    };
   }
 
   /**
-   * @param {string} id
    * @param {Mark} mark
    * @returns {Promise<void>} Resolves once this mark or a higher one is stored.
    */
-  set(id, mark) {
+  set(mark) {
     this.#isUsed = true;
-    this.list?.advance(id, mark.seq, mark.head);
-    const done = this.#enqueue(id, mark, 0);
+    this.list?.advance(mark.id, mark.seq, mark.head);
+    this.#tabs?.postMessage({ ...mark, username: this.#connection.state.username });
+    const done = this.#enqueue(mark, 0);
     this.#send();
     return done;
   }
 
   /**
    * Advances the mark to the user's own message, if the user is a member. It never fails.
-   * @param {string} id
-   * @param {string} path
-   * @param {number} seq
+   * @param {Mark} mark
    */
-  async posted(id, path, seq) {
+  async posted(mark) {
     const token = await this.#settings.tokens.get().catch(() => {});
     // A backend that posts under a user's name has not shown the channel to that user. Most clusters would refuse
     // a guest's lookup, and write that to the audit log.
     const isWanted = token ? !token.startsWith(API_KEY_PREFIX) : this.#settings.cookie || this.#isUsed;
     if (!this.list && (!isWanted || this.#lookupState === "unavailable")) return;
-    const mark = { path, seq, head: seq };
-    if (this.#isMember(id)) return this.set(id, mark).catch(() => {});
-    this.#posts.set(id, mark);
+    if (this.#isMember(mark.id)) return this.set(mark).catch(() => {});
+    this.#posts.set(mark.id, mark);
     if (this.#posts.size > POSTS_MAX) this.#posts.delete([...this.#posts.keys()][0]);
     this.#lookUp();
   }
 
   /** Catches up with a change of the memberships. */
   review() {
-    for (const [id, { seq, head }] of this.#queue) this.list?.advance(id, seq, head);
+    for (const [, { id, seq, head }] of [...this.#inFlight, ...this.#queue])
+      this.list?.advance(id, seq, head);
     for (const [id, mark] of this.#posts) {
       if (!this.#isMember(id)) continue;
       this.#posts.delete(id);
-      this.set(id, mark).catch(() => {});
+      this.set(mark).catch(() => {});
     }
   }
 
@@ -102,11 +123,19 @@ export class ReadMarks {
   }
 
   close() {
+    globalThis.document?.removeEventListener?.("visibilitychange", this.#flush);
+    this.#tabs?.close();
+    this.#tabs = undefined;
     this.#lookup.clear();
     this.#closing.abort();
     const error = new AccordError("The client was closed.", 0, "/problems/closed");
     backgroundTimeout(CLOSING_MS, () => this.#closed.abort(error));
   }
+
+  /** Sends the waiting marks ahead of their turn, because a hidden page may never run again. */
+  #flush = () => {
+    if (this.#frames.isAvailable) for (const mark of this.#queue.values()) this.#frames.send(mark);
+  };
 
   /** @param {string} id */
   #isMember(id) {
@@ -138,12 +167,12 @@ export class ReadMarks {
   }
 
   /**
-   * @param {string} id
    * @param {Mark} mark
    * @param {number} failures
    */
-  #enqueue(id, { path, seq, head }, failures) {
-    let queued = this.#queue.get(id);
+  #enqueue({ id, path, era, seq, head }, failures) {
+    const key = `${id} ${era}`;
+    let queued = this.#queue.get(key);
     if (!queued) {
       /** @type {Queued["settle"]} */
       let settle = () => {};
@@ -151,8 +180,8 @@ export class ReadMarks {
       const done = new Promise((resolve) => {
         settle = resolve;
       });
-      queued = { path, seq, head, failures, done, settle };
-      this.#queue.set(id, queued);
+      queued = { id, path, era, seq, head, failures, done, settle };
+      this.#queue.set(key, queued);
     }
     queued.seq = Math.max(queued.seq, seq);
     queued.head = Math.max(queued.head, head);
@@ -163,37 +192,48 @@ export class ReadMarks {
   async #send() {
     if (this.#isSending) return;
     this.#isSending = true;
-    while (this.#queue.size > 0) {
-      let failures = 0;
-      for (const [id, mark] of [...this.#queue]) {
-        this.#queue.delete(id);
-        await this.#put(id, mark);
-        failures = Math.max(failures, mark.failures);
+    for (;;) {
+      const due = [...this.#queue].filter(([key]) => !this.#inFlight.has(key));
+      if (due.length === 0) break;
+      for (const [key, mark] of due) {
+        const isFrame = this.#frames.isAvailable;
+        const stored = this.#store(key, mark, isFrame);
+        if (!isFrame) await stored;
         await this.#pause(PAUSE_MS);
       }
-      await this.#pause(ROUND_MS - PAUSE_MS + (failures && backoffMs(failures)));
+      await this.#pause(ROUND_MS - PAUSE_MS);
     }
     this.#isSending = false;
   }
 
   /**
-   * @param {string} id
+   * Makes one attempt. After a transient failure, it queues the mark again.
+   * @param {string} key
    * @param {Queued} mark
+   * @param {boolean} isFrame
    */
-  async #put(id, mark) {
-    const options = { method: "PUT", body: { seq: mark.seq }, signal: this.#closed.signal };
+  async #store(key, mark, isFrame) {
+    this.#queue.delete(key);
+    this.#inFlight.set(key, mark);
     try {
-      await request(this.#settings, asUser(this.#settings, `${mark.path}/read`), options, isEmpty);
-      mark.failures = 0;
+      await (isFrame ? this.#frames.store(mark) : this.#put(mark));
       mark.settle();
     } catch (error) {
-      const mayRetry = isTransient(/** @type {AccordError} */ (error)) && !this.#closing.signal.aborted;
-      mark.settle(
-        mayRetry && ++mark.failures < ATTEMPTS_MAX
-          ? this.#enqueue(id, mark, mark.failures)
-          : Promise.reject(error),
-      );
+      const mayRetry =
+        isTransient(/** @type {AccordError} */ (error)) && (isFrame || !this.#closing.signal.aborted);
+      if (mayRetry && ++mark.failures < ATTEMPTS_MAX) {
+        mark.settle(this.#enqueue(mark, mark.failures));
+        await this.#pause(backoffMs(mark.failures));
+      } else mark.settle(Promise.reject(error));
     }
+    this.#inFlight.delete(key);
+    this.#send();
+  }
+
+  /** @param {Mark} mark */
+  #put({ path, seq }) {
+    const options = { method: "PUT", body: { seq }, signal: this.#closed.signal };
+    return request(this.#settings, asUser(this.#settings, `${path}/read`), options, isEmpty);
   }
 
   /** @param {number} ms */

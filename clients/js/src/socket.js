@@ -60,7 +60,8 @@ export class Socket {
     const bytes = new TextEncoder().encode(text).length;
     if (bytes > this.#largest.bytes) this.#largest = { bytes, channel: frame.channel, nonce: frame.nonce };
     this.#socket.send(text);
-    if (this.#liveness === "idle") {
+    // Nobody waits for a read mark, and its confirmation takes seconds.
+    if (this.#liveness === "idle" && frame.type !== "read") {
       this.#liveness = "awaiting";
       this.#timer.set(Math.min(ANSWER_MS, this.#timing.pingMs), () => this.probe());
     }

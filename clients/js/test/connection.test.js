@@ -166,6 +166,19 @@ it("a refused POST reports its key if an earlier attempt may have taken effect",
   }
 });
 
+it("a reader asks for readiness on the socket, if the node offers that", async (t) => {
+  const { accord, fetches, receive, sent, tick } = await scripted(t, { pingMs: 10_000 });
+  await receive("hello", { node: 1, features: ["readiness"] });
+  for (const [round, ready] of [false, true, false, false].entries()) {
+    assert.equal(accord.state.status, "connected");
+    await receive("pong");
+    await tick(10_000);
+    assert.equal(sent("ping").filter((frame) => frame.readiness).length, round + 1);
+    await receive("pong", { ready });
+  }
+  assert.deepEqual([fetches(), accord.state.reason], [[], "the node cannot serve requests"]);
+});
+
 it("a reader leaves a node that is not ready twice in a row", async (t) => {
   const { accord, answers, fetches, hello, receive, tick } = await scripted(t);
   await hello();

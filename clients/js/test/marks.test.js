@@ -108,6 +108,113 @@ test("marks are combined, retried, and shown at once", async (t) => {
   assert.deepEqual(marks(script), [3, ...Array(7).fill(6)]);
 });
 
+const helloWithMarks = (script) =>
+  script.receive("hello", { node: 1, username: "sample-a", features: ["read"] });
+const frames = (script) => script.sent("read").map(({ seq }) => seq);
+const respond = (script, type, fields) =>
+  script.receive(type, { nonce: script.sent("read").at(-1).nonce, ...fields });
+
+/** Lets time pass on a socket that stays alive. */
+async function wait(script, ms) {
+  for (let passed = 0; passed < ms; passed += 100) {
+    await script.receive("pong");
+    await script.tick(100);
+  }
+}
+
+test("a channel has one unconfirmed mark on the socket, and later ones share the next", async (t) => {
+  const script = await scripted(t);
+  await helloWithMarks(script);
+  const stored = [];
+  for (const seq of [3, 4, 1000, 5]) script.accord.markRead(ID, ID, seq).then(() => stored.push(seq));
+  await script.tick(2000);
+  assert.deepEqual([frames(script), script.sent("ping"), stored], [[3], [], []]);
+  const { nonce } = script.sent("read")[0];
+  await respond(script, "read", { seq: 3 });
+  await wait(script, 1000);
+  await script.receive("read", { nonce, seq: 3 });
+  assert.deepEqual([frames(script), stored], [[3, 1000], [3]]);
+  await respond(script, "read", { seq: 9 });
+  assert.deepEqual([stored, script.fetches()], [[3, 4, 1000, 5], []]);
+});
+
+test("a mark is resent after a reconnect, an overload and silence, but not after a refusal", async (t) => {
+  const script = await scripted(t);
+  await helloWithMarks(script);
+  const refused = assert.rejects(script.accord.markRead(ID, ID, 3), { status: 403 });
+  script.close(1006);
+  await script.tick(1000);
+  await helloWithMarks(script);
+  await wait(script, 2000);
+  assert.deepEqual([script.sockets.length, frames(script)], [2, [3]]);
+  await respond(script, "error", { status: 503 });
+  await wait(script, 2000);
+  assert.deepEqual(frames(script), [3, 3]);
+  await wait(script, 16_000);
+  assert.deepEqual(frames(script), [3, 3, 3]);
+  await respond(script, "error", { status: 403 });
+  await refused;
+  assert.deepEqual(marks(script), []);
+});
+
+for (const [when, interrupt] of [
+  ["at the close", (script) => script.accord.close()],
+  [
+    "on an older node",
+    async (script) => {
+      script.close(1006);
+      await script.tick(1000);
+      await script.hello();
+      await wait(script, 2000);
+    },
+  ],
+]) {
+  test(`an unconfirmed mark becomes a request ${when}`, async (t) => {
+    const script = await scripted(t);
+    await helloWithMarks(script);
+    const stored = script.accord.markRead(ID, ID, 3);
+    script.answers.push(done());
+    await interrupt(script);
+    await stored;
+    assert.deepEqual(marks(script), [3]);
+  });
+}
+
+test("a channel's mark names its era, and its refusal leaves the channel joined", async (t) => {
+  const script = await scripted(t);
+  const channel = script.accord.channel(ID, ID);
+  await helloWithMarks(script);
+  await script.receive("joined", { seq: 4, pos: "4", era: "1-2", count: 0, users: [] });
+  const refused = assert.rejects(channel.markRead(), { status: 410 });
+  assert.deepEqual([frames(script), script.sent("read")[0].era], [[4], "1-2"]);
+  await respond(script, "error", { status: 410, problem: "/problems/era-changed" });
+  await refused;
+  assert.equal(channel.state.status, "joined");
+});
+
+test("a page shares its marks with its user's tabs, and sends them before it is hidden", async (t) => {
+  const { BroadcastChannel } = globalThis;
+  const tab = { posted: [], postMessage: (data) => tab.posted.push(data), close() {} };
+  globalThis.document = new EventTarget();
+  globalThis.BroadcastChannel = class {
+    constructor() {
+      // biome-ignore lint/correctness/noConstructorReturn: the test needs the instance
+      return tab;
+    }
+  };
+  t.after(() => Object.assign(globalThis, { BroadcastChannel, document: undefined }));
+  const script = await scripted(t);
+  const list = await follow(script);
+  script.answers.push(page([item({ head: 9, unread: 7 })]));
+  await helloWithMarks(script);
+  for (const seq of [3, 4]) script.accord.markRead(ID, ID, seq);
+  document.dispatchEvent(new Event("visibilitychange"));
+  assert.deepEqual(frames(script), [3, 4]);
+  tab.onmessage({ data: { ...tab.posted[0], seq: 6 } });
+  tab.onmessage({ data: { ...tab.posted[0], seq: 8, username: "sample-b" } });
+  assert.deepEqual(counts(list), [[9, 6, 3]]);
+});
+
 test("a member's posts share marks, and the last one is sent at the close", async (t) => {
   const script = await scripted(t, { token: "sample" });
   const channel = await script.join({}, "0");

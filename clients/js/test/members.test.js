@@ -64,6 +64,23 @@ test("a private channel follows its members, and counts stay current through a n
   await becomes(unread(onPhone, id), undefined);
 });
 
+test("a connected client marks and checks its node without requests, through a node kill", async (t) => {
+  const accord = connect(t, cluster.urls, { token: cluster.token("reader"), pingMs: 50 });
+  await accord.addMember(server, general.id, "reader");
+  for (const text of ["one", "two"]) await cluster.post(general, text);
+  const channel = await joined(accord.channel(server, general.id));
+  const fetch = t.mock.method(globalThis, "fetch");
+  const send = t.mock.method(WebSocket.prototype, "send");
+  const checks = () => send.mock.calls.filter((call) => call.arguments[0].includes("readiness"));
+  await until("two checks", () => checks().length >= 2);
+  await channel.markRead(1);
+  const stored = channel.markRead(2);
+  await cluster.node(accord.state.node.id).kill();
+  await stored;
+  assert.equal(fetch.mock.callCount(), 0);
+  assert.equal((await accord.request("/api/me/channels"))[0].read_seq, 2);
+});
+
 test("a direct conversation is hidden, returns, and is blocked", async (t) => {
   const [cy, di] = [signIn(t, "cy"), signIn(t, "di")];
   const list = di.memberships();

@@ -69,6 +69,18 @@ async def test_a_reader_leaves_a_frozen_node_and_stays_present(cluster, channel)
                 assert not isinstance(event, Presence)
 
 
+async def test_a_reader_learns_on_its_socket_that_the_node_cannot_serve(
+    cluster, channel, monkeypatch
+):
+    monkeypatch.setattr("accord_client._session._READY_CHECK_S", 0.05)
+    async with channel.subscribe() as events:
+        await until(events, lambda event: isinstance(event, Presence))
+        monkeypatch.delattr("accord_client._http.Http.check_ready")
+        cluster.kill(2, 3)
+        lost = await until(events, lambda event: event == Connection(None))
+        assert lost.reason == "the node cannot serve requests"
+
+
 async def test_a_subscription_outlasts_an_outage_and_a_send_reports_its_key(cluster, channel):
     hasty = AsyncAccord(cluster.urls, username="ada", timeout=1)
     async with hasty, channel.subscribe() as events:

@@ -55,6 +55,8 @@ class Session(ABC):
         self._url = url
         self._http = http
         self._is_quiet = True
+        self._has_readiness = False
+        self._awaits_readiness = False
         self._tasks = asyncio.TaskGroup()
 
     @property
@@ -85,7 +87,13 @@ class Session(ABC):
             except RecursionError:
                 # Only a signal's data can nest this deep, and signals may be dropped.
                 continue
-            if frame["type"] == "expiring" and self._http.tokens.can_renew:
+            if frame["type"] == "hello":
+                self._has_readiness = "readiness" in frame.get("features", ())
+            if frame["type"] == "pong":
+                self._awaits_readiness = False
+                if frame.get("ready") is False:
+                    raise UnavailableError("the node cannot serve requests")
+            elif frame["type"] == "expiring" and self._http.tokens.can_renew:
                 self._tasks.create_task(self._renew_token(frame["in_ms"] / 1000))
             else:
                 await self._handle(frame)
@@ -126,7 +134,15 @@ class Session(ABC):
             self._is_quiet = True
             await asyncio.sleep(_READY_CHECK_S)
             if self._is_quiet:
-                await self._http.check_ready(self._url)
+                await self._check_ready()
+
+    async def _check_ready(self) -> None:
+        if not self._has_readiness:
+            await self._http.check_ready(self._url)
+        elif not self._awaits_readiness:
+            self._awaits_readiness = True
+            with suppress(ConnectionClosed):
+                await self.send(type="ping", readiness=True)
 
 
 class ChannelSession(Session):
