@@ -108,7 +108,11 @@ async fn commit(app: &App, marks: &mut [(Username, Mark)]) -> Result<(), Problem
     for (user, mark) in marks.iter().filter(|(_, it)| !it.waiters.is_empty()) {
         let (ids, seq) = ((mark.channel.server, mark.channel.id), mark.seq());
         operation.push(ids, user.as_str(), seq);
-        for mailbox in mark.waiters.iter().flat_map(|it| &it.inbox.mailbox) {
+        for mailbox in mark
+            .waiters
+            .iter()
+            .filter_map(|it| it.inbox.mailbox.as_ref())
+        {
             mailbox.skip_mark(ids, seq);
         }
     }

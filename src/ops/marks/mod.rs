@@ -77,7 +77,7 @@ pub fn mark_joined(
     caller.require_identified(&app.access)?;
     let may_act = !matches!(caller.identity, Identity::Key(_))
         || caller.may_impersonate(&app.access, channel.object().scope());
-    if !may_act || mark.seq > head || app.node.feature_level() < MARKS_LEVEL {
+    if !may_act || mark.seq > head || !app.node.has_mark_commands() {
         return Ok(None);
     }
     let era = era::check(&app.node, channel, mark.era.as_deref())?;

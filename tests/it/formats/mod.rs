@@ -456,6 +456,8 @@ fn marks_on_a_socket_wait_for_the_upgrade() {
             }
             let finalized = api.send("POST", "/api/cluster/upgrade", &[], "").await;
             assert_eq!(finalized.unwrap().status, 200);
+            // A linearizable read waits until the node has applied the new level.
+            api.servers().await.unwrap();
         }
     });
 }

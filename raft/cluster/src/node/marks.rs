@@ -1,6 +1,7 @@
 //! Commits read marks, and follows those of all nodes (docs/adr/0048).
 
 use accord_machine::View as _;
+use accord_machine::directory::MARKS_LEVEL;
 use accord_machine::directory::MarkRead;
 
 use super::Node;
@@ -16,6 +17,11 @@ pub struct MarkCursor {
 }
 
 impl Node {
+    /// Whether the cluster has reached the level of [`MarkRead`]. It then needs no read of the directory.
+    pub fn has_mark_commands(&self) -> bool {
+        self.check_level(MARKS_LEVEL).is_ok()
+    }
+
     /// Commits read marks. A read on this node may not see them yet.
     ///
     /// # Errors
@@ -27,7 +33,7 @@ impl Node {
     }
 
     /// Waits for the directory's next applied entry, and calls `visit` with its marks. A mark may have changed
-    /// nothing, so the relation has the last word.
+    /// nothing, so the caller must read its relation.
     ///
     /// Returns false if any mark may have changed: at the first call, and if the log lacks the entry, as after a
     /// snapshot.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use accord_machine::directory;
 use accord_machine::directory::ChangeMember;
-use accord_machine::directory::MARKS_LEVEL;
 use accord_machine::directory::MarkRead;
 use accord_machine::directory::Object;
 use accord_machine::directory::Profile;
@@ -158,7 +157,7 @@ impl Node {
         change: Change,
     ) -> ExecuteResult<ChangeMember<'a>> {
         if let Change::Read { seq } = change
-            && self.check_level(MARKS_LEVEL).is_ok()
+            && self.has_mark_commands()
         {
             let mut marks = MarkRead::default();
             marks.push(channel, user.as_str(), seq);
