@@ -125,7 +125,11 @@ function route(method, url, body) {
   if (method !== "GET" || url.pathname === "/readyz") return [{}, null];
   const json = { "content-type": "application/json" };
   if (url.pathname === "/api/me/channels") {
-    const items = channels.map(({ seq, mark }, index) => ({ id: CHANNELS[index], head: seq, read_seq: mark }));
+    const items = channels.map(({ seq, mark }, index) => ({
+      id: CHANNELS[index],
+      head: seq,
+      read_seq: mark,
+    }));
     return [json, items.filter((_, index) => index !== LOBBY)];
   }
   const before = Number(url.searchParams.get("before") ?? channel.seq + 1);
