@@ -90,14 +90,14 @@ pub async fn run(settings: &Settings, figures: &mut Figures, say: Say<'_>) -> Re
     let start = |program, nodes| Box::pin(Run::start(settings, program, nodes, say));
     if settings.steps.contains(&Step::Community) {
         if let Some(base) = &settings.base {
-            figures.base_community = Some(start(base, nodes).await?.community(&[]).await?.0);
+            start(base, nodes).await?.community(&[], figures).await?;
+            figures.base_community = figures.community.pop();
         }
         let run = start(&settings.tested, nodes).await?;
-        let (alone, besides) = run.community(&settings.neighbors).await?;
-        (figures.community, figures.neighbors) = (vec![alone], besides);
+        run.community(&settings.neighbors, figures).await?;
         for nodes in further_sizes {
             let run = start(&settings.tested, *nodes).await?;
-            figures.community.push(run.community(&[]).await?.0);
+            run.community(&[], figures).await?;
         }
     }
     if settings.steps.contains(&Step::Idle) {

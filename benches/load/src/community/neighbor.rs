@@ -56,9 +56,10 @@ pub enum Neighbor {
     Searches,
     Joins,
     Directory,
-    Agents,
     Typing,
     Connections,
+    // Last, because its unfinished jobs outlast its users.
+    Agents,
 }
 
 impl Neighbor {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::crowd::{Command, Role, Setup};
 use super::deployment::Deployment;
-use super::figures::{Beside, Idle, NodeCost, Period, Storm};
+use super::figures::{Beside, Figures, Idle, NodeCost, Period, Storm};
 use super::group::Group;
 use super::layout::Layout;
 use super::neighbor::{Neighbor, STORM_TEAM};
@@ -46,11 +46,12 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Measures the community alone, and then before and beside each neighbor.
+    /// Measures the community alone, and then before and beside each neighbor. Adds each result when it is complete.
     pub async fn community(
         mut self,
         neighbors: &[Neighbor],
-    ) -> Result<(Period, Vec<Beside>), Error> {
+        figures: &mut Figures,
+    ) -> Result<(), Error> {
         let Settings {
             users,
             servers,
@@ -62,11 +63,13 @@ impl<'a> Run<'a> {
         community.perform(Command::Connect).await?;
         community.perform(Command::Begin).await?;
         pause(self.settings.settle).await;
-        let (alone, mut besides) = (self.measure(&mut community).await?, Vec::new());
+        figures.community.push(self.measure(&mut community).await?);
         for kind in neighbors {
-            besides.push(self.beside(&mut community, *kind).await?);
+            figures
+                .neighbors
+                .push(self.beside(&mut community, *kind).await?);
         }
-        Ok((alone, besides))
+        Ok(())
     }
 
     async fn beside(&mut self, community: &mut Group, kind: Neighbor) -> Result<Beside, Error> {
