@@ -10,6 +10,7 @@ use accord_raft::Roster;
 use tokio::sync::watch;
 
 use super::drain::CloseSignals;
+use super::marks::Merger;
 use super::me::Watchers;
 use super::pools::Pools;
 use crate::access::Access;
@@ -34,6 +35,7 @@ pub struct App {
     pub hub: Arc<Hub>,
     pub history: History,
     pub watchers: Watchers,
+    pub marks: Merger,
     pub agents: Arc<Agents>,
     pub executor: Executor,
     pub counters: Arc<Counters>,

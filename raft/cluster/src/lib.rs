@@ -68,6 +68,7 @@ pub use fair::{Ledger, Permit, Pool, PoolUsage, Share, Ticket, capacity_for_one_
 pub use groups::heads::ChannelHead;
 pub use groups::heads::Heads;
 pub use groups::history::ReadMemory;
+pub use node::MarkCursor;
 pub use node::Node;
 pub use node::NotReady;
 pub use node::RepairError;

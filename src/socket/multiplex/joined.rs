@@ -9,6 +9,7 @@ use std::task::Context;
 use std::task::Poll;
 
 use accord_raft::Permit;
+use accord_raft::Channel;
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -80,6 +81,12 @@ impl Joined {
             channel: entry.subscription.channel(),
             may_write: entry.may_write,
         })
+    }
+
+    /// Returns a joined channel with the newest `seq` that this node has received for it.
+    pub fn head(&self, channel: Uuid) -> Option<(&Arc<Channel>, u64)> {
+        let subscription = &self.channels[index(&self.channels, channel)?].subscription;
+        Some((subscription.channel(), subscription.head().seq))
     }
 
     /// Adds a channel that is not joined yet, and queues its `joined` frame.
