@@ -61,6 +61,7 @@ mod planted_panics;
 mod posting;
 mod presence;
 mod read_your_writes;
+mod readiness;
 mod reads;
 mod rejoin;
 mod repairs;

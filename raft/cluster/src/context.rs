@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::api::Delivery;
 use crate::api::NodeOptions;
 use crate::health::clocks::Clocks;
+use crate::health::directory_lag::DirectoryLag;
 use crate::health::disk_space::SpaceReports;
 use crate::health::half_linked::HalfLinked;
 use crate::health::vitals::ReportTable;
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) delivery: Arc<dyn Delivery>,
     pub(crate) clocks: Arc<Clocks>,
     pub(crate) known_space: SpaceReports,
+    pub(crate) directory_lag: DirectoryLag,
     pub(crate) half_linked: HalfLinked,
     pub(crate) vitals: ReportTable,
     pub(crate) stopping: watch::Sender<bool>,
@@ -53,6 +55,7 @@ impl Context {
             store,
             delivery,
             known_space: SpaceReports::default(),
+            directory_lag: DirectoryLag::default(),
             half_linked: HalfLinked::default(),
             vitals: ReportTable::default(),
             stopping: watch::Sender::new(false),

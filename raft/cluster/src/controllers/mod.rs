@@ -9,6 +9,7 @@ pub(crate) mod bans;
 pub(crate) mod clocks;
 pub(crate) mod deletion;
 pub(crate) mod directory;
+pub(crate) mod directory_lag;
 pub(crate) mod disk_space;
 pub(crate) mod erasure;
 pub(crate) mod fast_path;

@@ -1,6 +1,7 @@
 //! The state of this node and its peers: clocks, disk space, vitals, links and recovery. Controllers update it.
 
 pub(crate) mod clocks;
+pub(crate) mod directory_lag;
 pub(crate) mod disk_space;
 pub(crate) mod half_linked;
 pub(crate) mod recovery;

@@ -12,6 +12,7 @@ use crate::controllers::agenda;
 use crate::controllers::clocks;
 use crate::controllers::deletion;
 use crate::controllers::directory::DirectoryWatch;
+use crate::controllers::directory_lag;
 use crate::controllers::disk_space;
 use crate::controllers::erasure;
 use crate::controllers::fast_path;
@@ -43,6 +44,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     runner.spawn_when(level::FeatureLevel::start(directory.clone()));
     runner.spawn(disk_space::DiskSpace::new(groups.clone(), hibernation.clone(), came_back));
     runner.spawn(clocks::ClockPoller::new(ctx.clone(), transport, clock_stays_wrong.clone()));
+    runner.spawn_when(directory_lag::CatchUpDirectory::start(groups.clone()));
     runner.spawn(one_way::OneWayLinks::new(ctx.clone()));
     runner.spawn(vitals::monitor::Monitor::new(groups.clone(), recovery.clone(), hibernation.clone()));
 

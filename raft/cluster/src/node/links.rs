@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_consensus::quorum;
 use accord_storage::Space;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
@@ -46,6 +47,13 @@ pub(crate) fn on_peer_up(services: &Arc<Services>, node: NodeId) {
 /// Handles a peer that has become unreachable.
 pub(crate) fn went_down(services: &Arc<Services>, node: NodeId) {
     tracing::warn!(node, "lost a peer");
+    let ctx = &services.ctx;
+    let (nodes, leader) = (ctx.nodes(), services.groups.directory().status().leader);
+    let up = nodes.iter().filter(|it| **it != node && ctx.is_up(**it));
+    // The directory may continue without this node.
+    if leader.is_none_or(|leader| leader == node) || up.count() < quorum(nodes.len()) {
+        ctx.directory_lag.suspect();
+    }
     replace_leader(services, node);
 }
 

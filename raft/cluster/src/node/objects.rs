@@ -25,7 +25,11 @@ impl Node {
     /// See [`ReadError`].
     pub async fn catch_up_directory(&self, consistency: Consistency) -> Result<(), ReadError> {
         let directory = self.groups().directory();
-        directory.caught_up(consistency).await.map(drop)
+        let caught_up = directory.caught_up(consistency).await;
+        if matches!(caught_up, Err(ReadError::NoLeader)) {
+            self.ctx().directory_lag.suspect();
+        }
+        caught_up.map(drop)
     }
 
     /// Returns an object's settings by a stale, local read.

@@ -50,7 +50,8 @@ pub enum NotReady {
 
 impl Node {
     /// Checks that this node can serve all requests: it is active and not stopping, it is connected to a quorum in both
-    /// directions, and the directory has a live leader and is nearly up to date here.
+    /// directions, the directory has a live leader, and the local copy has caught up with that leader since the node
+    /// started or was last cut off.
     ///
     /// # Errors
     /// The first condition that fails.
@@ -115,6 +116,9 @@ impl Node {
         if !recovery.is_complete() {
             let groups_left = recovery.groups_left();
             return Err(NotReady::Recovering { groups_left });
+        }
+        if ctx.directory_lag.is_suspected() {
+            return Err(NotReady::Behind);
         }
         match services.groups.knows_nodes() {
             true => Ok(()),
