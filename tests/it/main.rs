@@ -41,6 +41,7 @@ mod hangup;
 mod hibernation;
 mod http_manners;
 mod idempotency;
+mod idle_feeds;
 mod leader_loss;
 mod lists;
 mod local_cluster;

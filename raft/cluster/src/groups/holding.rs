@@ -124,7 +124,7 @@ impl Groups {
             }
             self.registry.take_closed_as_leader(id);
             self.record_released(id);
-            self.feeds.remove(id);
+            self.feeds.heads.remove(id);
             self.timers.set_due(id, None);
             let (sender, durable) = oneshot::channel();
             // The receiver is dropped only when the node stops.

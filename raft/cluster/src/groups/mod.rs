@@ -12,6 +12,7 @@ pub(crate) mod holding;
 pub(crate) mod leadership;
 mod open;
 pub(crate) mod openings;
+mod position_rounds;
 pub(crate) mod positions;
 pub(crate) mod readmission;
 pub(crate) mod recovery;
@@ -42,7 +43,7 @@ use crate::api::ReadError;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::groups::elections::Elections;
-use crate::groups::feed::heads::FeedHeads;
+use crate::groups::feed::Feeds;
 use crate::groups::group::Group;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
@@ -55,13 +56,15 @@ use crate::groups::timers::Timers;
 use crate::health::recovery::Recovery;
 use crate::witness::Witness;
 use openings::OpeningQueue;
+use position_rounds::PositionRounds;
 use registry::Registry;
 
 pub(crate) struct Groups {
     this: Weak<Groups>,
     pub(crate) ctx: Arc<Context>,
     pub(crate) registry: Registry,
-    pub(crate) feeds: FeedHeads,
+    pub(crate) feeds: Feeds,
+    position_rounds: Arc<PositionRounds>,
     pub(crate) searches: Searches,
     pub(crate) timers: Arc<Timers>,
     pub(crate) elections: Arc<Elections>,
@@ -111,7 +114,8 @@ impl Groups {
             this: Weak::clone(this),
             ctx: Arc::clone(ctx),
             registry: Registry::default(),
-            feeds: FeedHeads::default(),
+            feeds: Feeds::default(),
+            position_rounds: Arc::default(),
             searches: Searches::default(),
             timers: Arc::clone(timers),
             elections: Elections::new(ctx, timers),

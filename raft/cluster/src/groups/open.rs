@@ -97,7 +97,7 @@ impl Groups {
         let tap = Arc::new(DeliveryBuffer::new(
             Arc::clone(&ctx.delivery),
             id,
-            self.feeds.of(id).unwrap_or_default(),
+            self.feeds.heads.publisher(id),
             Arc::clone(&self.timers),
             Arc::clone(&ctx.clocks),
             ctx.store.recent(),

@@ -17,8 +17,8 @@ use accord_storage::ReplicaPosition;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use crate::groups::Groups;
 use crate::groups::group::Group;
-use crate::rpc;
 use crate::rpc::positions::PositionReport;
 
 /// The timeout for the peers' responses, close to the failure detection timeout. On failure, the caller wakes
@@ -27,13 +27,17 @@ const DEADLINE: Duration = Duration::from_secs(1);
 
 /// Returns the bounds of the channel's history. Returns `None` if the local replica is open, or if the head
 /// cannot be confirmed without waking the channel.
-pub(crate) async fn of(group: &Group) -> Option<Extent> {
+pub(crate) async fn of(groups: &Groups, group: &Group) -> Option<Extent> {
     if group.open_replica().is_some() || group.is_deleted() {
         return None;
     }
     let store = &group.ctx.store;
     let here = store.position(group.id).ok()?;
-    if here.last != here.applied || !majority_is_at(group, here).await {
+    if here.last != here.applied {
+        return None;
+    }
+    let confirmed = tokio::time::timeout(DEADLINE, majority_is_at(groups, group, here));
+    if confirmed.await != Ok(true) {
         return None;
     }
     let row = store.state_row(group.id, &channel::head_key());
@@ -43,7 +47,7 @@ pub(crate) async fn of(group: &Group) -> Option<Extent> {
 }
 
 /// Whether a majority of the replicas, including this one, has the same last log entry.
-async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
+async fn majority_is_at(groups: &Groups, group: &Group, here: ReplicaPosition) -> bool {
     let ctx = &group.ctx;
     let Some(membership) = membership(group, here).filter(Membership::is_single) else {
         return false;
@@ -55,20 +59,19 @@ async fn majority_is_at(group: &Group, here: ReplicaPosition) -> bool {
     let others = voters.iter().filter(|node| **node != ctx.node());
     let peers = others.filter_map(|node| ctx.peer(*node));
     let peers: Vec<_> = peers.filter(|peer| peer.is_up()).collect();
-    let asked = [group.id];
     let calls = peers
         .iter()
-        .map(|peer| rpc::positions::fetch(peer, &asked, DEADLINE));
+        .map(|peer| groups.position_rounds.fetch(peer, group.id));
     let mut answers: FuturesUnordered<_> = calls.collect();
     let mut missing = accord_consensus::quorum(voters.len()) - 1;
     while missing > 0 {
         let Some(answer) = answers.next().await else {
             return false;
         };
-        let agrees = |reported: &PositionReport| {
+        let agrees = |reported: PositionReport| {
             !reported.is_recovering && reported.position.last == here.last
         };
-        if answer.is_ok_and(|reported| reported.first().is_some_and(agrees)) {
+        if answer.is_some_and(agrees) {
             missing -= 1;
         }
     }

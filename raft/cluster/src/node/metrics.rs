@@ -122,6 +122,12 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         woken,
     );
     put(
+        "feed_polls_total",
+        "Requests for the new messages of channels that have subscribers here, but no replica.",
+        true,
+        services.groups.feeds.polls(),
+    );
+    put(
         "groups_slept_total",
         "Replicas that were closed because they were idle.",
         true,

@@ -28,6 +28,7 @@ use crate::controllers::repairs;
 use crate::controllers::retention::preview;
 use crate::controllers::vitals::monitor;
 use crate::groups::disk_space;
+use crate::groups::feed;
 use crate::groups::group;
 use crate::groups::heads;
 use crate::groups::recovery::survivors;
@@ -87,6 +88,8 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(preview::CountExpired, preview::serve)
         .task(survivors::wire::ChooseCopy, survivors::choice::Choices::serve)
         .blocking(survivors::wire::OfferCopy, survivors::old_stores::OldStores::serve)
+        .inline(feed::wire::UpdateWatches, serve::feed::update_watches)
+        .task(feed::wire::PollWatches, serve::feed::poll_watches)
 }
 
 /// The service that the transport calls for requests and link events.

@@ -27,6 +27,7 @@ use crate::api::Query;
 use crate::api::Range;
 use crate::api::ReadError;
 use crate::api::Server;
+use crate::groups::Groups;
 use crate::groups::disk_space;
 use crate::groups::feed;
 use crate::groups::group::Group;
@@ -210,7 +211,7 @@ impl Node {
     ) -> Result<Extent, ReadError> {
         let group = self.group(channel);
         if group.can_serve_locally()
-            && let Some(extent) = unopened_head::of(&group).await
+            && let Some(extent) = unopened_head::of(self.groups(), &group).await
         {
             return Ok(extent);
         }
@@ -318,7 +319,7 @@ impl Node {
     pub async fn attach(&self, channel: &Arc<Channel>) -> Result<Attachment, ReadError> {
         let group = self.group(channel);
         let local = match group.can_serve_locally() {
-            true => match local_head(&group).await {
+            true => match local_head(self.groups(), &group).await {
                 Err(ReadError::NoLeader) if !group.has_local_replica() => None,
                 head => Some(head?),
             },
@@ -339,7 +340,7 @@ impl Node {
             return Ok(Attachment { head, _hold: None });
         }
         let (hold, held) = tokio::sync::oneshot::channel();
-        let following = feed::run(Arc::clone(self.ctx()), Arc::clone(channel), head, held);
+        let following = feed::run(Arc::clone(self.groups()), Arc::clone(channel), head, held);
         tokio::spawn(vital::task("feed", following));
         Ok(Attachment {
             head,
@@ -349,9 +350,9 @@ impl Node {
 }
 
 /// Returns the position after which the local replica delivers to a new subscriber.
-async fn local_head(group: &GroupHandle) -> Result<Pos, ReadError> {
+async fn local_head(groups: &Groups, group: &GroupHandle) -> Result<Pos, ReadError> {
     // Subscribing must not wake a channel.
-    if let Some(extent) = unopened_head::of(group).await {
+    if let Some(extent) = unopened_head::of(groups, group).await {
         return Ok(extent.pos);
     }
     let replica = group.replica().await?;

@@ -42,7 +42,7 @@ async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
     let after = head.unwrap_or_default().pos();
     let (_hold, held) = oneshot::channel();
     tokio::select! {
-        () = feed::run(Arc::clone(&groups.ctx), channel, after, held) => {}
+        () = feed::run(Arc::clone(&groups), channel, after, held) => {}
         () = wait_until_unneeded(&groups, id) => {}
     }
 }
@@ -60,7 +60,7 @@ async fn wait_until_unneeded(groups: &Arc<Groups>, id: GroupId) {
 
 async fn has_caught_up(groups: &Arc<Groups>, id: GroupId) -> bool {
     let group = groups.get(id);
-    if unopened_head::of(&group).await.is_some() {
+    if unopened_head::of(groups, &group).await.is_some() {
         return true;
     }
     // If the replica cannot catch up, this blocks until the request timeout.

@@ -113,6 +113,7 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result
         group.check_leader();
         groups.elections.placement_changed(&group);
     }
+    groups.feeds.placement_changed(id);
     // Sockets that attach from now on see the new placement. The earlier ones may rely on the local replica.
     if ctx.delivery.follows(id)
         && let Some((record, placement)) =
@@ -131,17 +132,18 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result
         let after = channel::decode_head(head.as_deref())
             .map_err(storage_error)?
             .pos();
-        let ctx = Arc::clone(ctx);
+        let groups = Arc::clone(groups);
         let (hold, held) = oneshot::channel();
         feeds.insert(id, hold);
         let following = async move {
+            let ctx = &groups.ctx;
             let unsubscribed = async {
                 while ctx.delivery.follows(id) {
                     tokio::time::sleep_until(ctx.next_beat(FEED_CHECK_INTERVAL)).await;
                 }
             };
             tokio::select! {
-                () = feed::run(Arc::clone(&ctx), Arc::new(record), after, held) => {}
+                () = feed::run(Arc::clone(&groups), Arc::new(record), after, held) => {}
                 () = unsubscribed => {}
             }
         };

@@ -74,7 +74,7 @@ fn one(groups: &Groups, id: GroupId) -> Result<Finding, ReadError> {
             return Ok(Finding::Due(0));
         }
     }
-    let is_active = is_open || ctx.delivery.follows(id) || groups.feeds.of(id).is_some();
+    let is_active = is_open || ctx.delivery.follows(id) || groups.feeds.heads.is_followed(id);
     compare(&rows_of(ctx, id)?, policy, is_active).map_err(storage_error)
 }
 

@@ -1,10 +1,16 @@
 //! Feeds: a node without a replica of a channel receives its messages by long-polling a node that has one.
 //!
-//! The polling node owns the cursor, so it can fail over to another replica without gaps or duplicates.
+//! The polling node owns the cursor, so it can fail over to another replica without gaps or duplicates. While the
+//! channel is idle, the feed stops polling and waits for a watch to fire ([`idle`]).
 
-pub(crate) mod heads;
+mod heads;
+mod idle;
+mod watches;
+pub(crate) mod wire;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use accord_machine::Committed;
@@ -14,11 +20,13 @@ use accord_machine::directory::moves;
 use accord_machine::directory::moves::Placement;
 use accord_runtime::pause;
 use accord_storage::GroupId;
+use accord_transport::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::api::Channel;
 use crate::context::Context;
+use crate::groups::Groups;
 use crate::groups::disk_space;
 use crate::rpc;
 use crate::rpc::Request;
@@ -28,6 +36,11 @@ use crate::rpc::feed::Follow;
 use crate::rpc::feed::FollowRequest;
 use crate::rpc::feed::Update;
 use crate::rpc::feed::WAIT_MAX;
+use heads::FeedHeads;
+use idle::IdleFeeds;
+use watches::WatchLists;
+use wire::WATCH_LEVEL;
+use wire::Watch;
 
 /// The initial backoff before trying another replica after a failure. It doubles with each consecutive
 /// failure.
@@ -37,57 +50,156 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(800);
 /// The interval at which a feed that receives events reads the channel's placement again.
 const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The state of this node's feeds, and of the peers' feeds that it serves.
+#[derive(Default)]
+pub(crate) struct Feeds {
+    pub(crate) heads: FeedHeads,
+    pub(crate) watches: WatchLists,
+    idle: Arc<IdleFeeds>,
+    /// The number of long polls that this node has sent for single channels.
+    polls: AtomicU64,
+}
+
+impl Feeds {
+    /// Makes the idle feeds of a group read its placement again.
+    pub(crate) fn placement_changed(&self, group: GroupId) {
+        self.idle.wake(group);
+    }
+
+    pub(crate) fn polls(&self) -> u64 {
+        self.polls.load(Ordering::Relaxed)
+    }
+
+    /// Removes the state of the peers' feeds that have ended.
+    pub(crate) fn prune(&self) {
+        let now = Instant::now();
+        self.watches.prune(now);
+        self.heads.prune(now);
+    }
+}
+
 /// Delivers all events after `after`, until the sender of `hold` is dropped, a replica has moved to this node, or the
 /// node stops.
 pub(crate) async fn run(
-    ctx: Arc<Context>,
+    groups: Arc<Groups>,
     channel: Arc<Channel>,
-    mut after: Pos,
+    after: Pos,
     hold: oneshot::Receiver<()>,
 ) {
-    let mut stopping = ctx.stopping.subscribe();
-    let follow = async {
-        let (mut turn, mut retry_pause) = (0, RETRY_PAUSE);
-        let (mut placement, mut read_at) = (Placement::initial(&channel), None::<Instant>);
-        let mut was_elsewhere = false;
+    let mut stopping = groups.ctx.stopping.subscribe();
+    let mut follower = Follower {
+        groups: &groups,
+        channel: &channel,
+        after,
+        placement: Placement::initial(&channel),
+        was_elsewhere: false,
+    };
+    tokio::select! {
+        () = follower.run() => {}
+        _ = hold => {}
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+    }
+}
+
+struct Follower<'a> {
+    groups: &'a Groups,
+    channel: &'a Channel,
+    after: Pos,
+    placement: Placement,
+    /// Whether the feed has seen a placement without this node.
+    was_elsewhere: bool,
+}
+
+impl Follower<'_> {
+    async fn run(&mut self) {
+        let (ctx, idle) = (&self.groups.ctx, &self.groups.feeds.idle);
+        let (group, mut turn) = (self.channel.group, 0);
         loop {
-            if read_at.is_none_or(|at| at.elapsed() >= PLACEMENT_INTERVAL) {
-                placement = moves::placement(&ctx.directory_rows(), &channel).unwrap_or(placement);
-                read_at = Some(Instant::now());
-                let is_here = placement.voters.contains(&ctx.node());
-                was_elsewhere |= !is_here;
-                if was_elsewhere && is_here && has_delivered_locally(&ctx, &channel, after) {
-                    return;
+            let wait = idle.begin(GroupId(group));
+            self.read_placement();
+            if self.has_moved_here() {
+                return;
+            }
+            let mut source = None;
+            if self.groups.witness.level() >= WATCH_LEVEL {
+                let after = self.after;
+                for node in self.placement.voters.iter().filter(|it| **it != ctx.node()) {
+                    idle.watch(ctx, *node, &wait, Watch { group, after });
+                }
+                source = wait.woken().await;
+                if source.is_none() {
+                    continue;
                 }
             }
-            let answer = long_poll(&ctx, &channel, &placement, after, turn).await;
+            // The box keeps an idle feed small.
+            Box::pin(self.poll_until_idle(source, &mut turn)).await;
+        }
+    }
+
+    /// Polls until a poll returns nothing, or a replica has moved to this node. It polls `source` until that fails,
+    /// and then the replicas in turn.
+    async fn poll_until_idle(&mut self, mut source: Option<NodeId>, turn: &mut usize) {
+        let (ctx, id) = (&self.groups.ctx, GroupId(self.channel.group));
+        let (mut retry_pause, mut read_at) = (RETRY_PAUSE, Instant::now());
+        loop {
+            self.groups.feeds.polls.fetch_add(1, Ordering::Relaxed);
+            let node = source.or_else(|| self.replica(*turn));
+            let sent_at = Instant::now();
+            let answer = long_poll(ctx, node, id.0, self.after).await;
+            let has_failed = answer.is_none();
             match answer {
-                Some(_) => retry_pause = RETRY_PAUSE,
-                None => read_at = None,
-            }
-            match answer {
-                Some(Update::Events(batch)) if batch.through > after => {
-                    after = batch.through;
-                    ctx.deliver(GroupId(channel.group), batch);
+                Some(Update::Events(batch)) if batch.through > self.after => {
+                    (self.after, retry_pause) = (batch.through, RETRY_PAUSE);
+                    ctx.deliver(id, batch);
                 }
-                Some(Update::Skipped(head)) if head > after => {
-                    after = head;
-                    ctx.delivery.skipped(GroupId(channel.group), head);
+                Some(Update::Skipped(head)) if head > self.after => {
+                    (self.after, retry_pause) = (head, RETRY_PAUSE);
+                    ctx.delivery.skipped(id, head);
                 }
-                // The long poll returned nothing. Try another replica, which may be further ahead.
-                Some(_) => turn += 1,
+                Some(_) => {
+                    // Another replica may be further ahead.
+                    *turn += 1;
+                    // A replica that responds at once without events must not cause a busy loop.
+                    return pause(RETRY_PAUSE.saturating_sub(sent_at.elapsed())).await;
+                }
                 None => {
-                    turn += 1;
+                    (source, *turn) = (None, *turn + 1);
                     pause(retry_pause).await;
                     retry_pause = RETRY_PAUSE_MAX.min(retry_pause * 2);
                 }
             }
+            if has_failed || read_at.elapsed() >= PLACEMENT_INTERVAL {
+                read_at = Instant::now();
+                self.read_placement();
+                if self.has_moved_here() {
+                    return;
+                }
+            }
         }
-    };
-    tokio::select! {
-        () = follow => {}
-        _ = hold => {}
-        _ = stopping.wait_for(|stopping| *stopping) => {}
+    }
+
+    fn replica(&self, turn: usize) -> Option<NodeId> {
+        let id = GroupId(self.channel.group);
+        let up = self.groups.ctx.readable(id, &self.placement.voters);
+        // Start with the last replica: the first is the preferred leader, which has the most load.
+        up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))
+            .copied()
+    }
+
+    fn read_placement(&mut self) {
+        let ctx = &self.groups.ctx;
+        if let Ok(placement) = moves::placement(&ctx.directory_rows(), self.channel) {
+            self.placement = placement;
+        }
+        self.was_elsewhere |= !self.placement.voters.contains(&ctx.node());
+    }
+
+    /// Whether a replica has moved to this node and replaces the feed.
+    fn has_moved_here(&self) -> bool {
+        let ctx = &self.groups.ctx;
+        self.was_elsewhere
+            && self.placement.voters.contains(&ctx.node())
+            && has_delivered_locally(ctx, self.channel, self.after)
     }
 }
 
@@ -101,18 +213,9 @@ fn has_delivered_locally(ctx: &Context, record: &Channel, pos: Pos) -> bool {
     head.is_some_and(|head| head.pos() >= pos) && !disk_space::is_full(ctx, ctx.node())
 }
 
-async fn long_poll(
-    ctx: &Context,
-    channel: &Channel,
-    placement: &Placement,
-    after: Pos,
-    turn: usize,
-) -> Option<Update> {
-    let up = ctx.readable(GroupId(channel.group), &placement.voters);
-    // Start with the last replica: the first is the preferred leader, which has the most load.
-    let node = up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))?;
-    let peer = ctx.peer(*node)?;
-    let (group, deadline) = (channel.group, WAIT_MAX + Duration::from_secs(5));
+async fn long_poll(ctx: &Context, node: Option<NodeId>, group: u64, after: Pos) -> Option<Update> {
+    let peer = ctx.peer(node?)?;
+    let deadline = WAIT_MAX + Duration::from_secs(5);
     let wait_ms = u32::try_from(WAIT_MAX.as_millis()).unwrap_or(u32::MAX);
     let request = FollowRequest {
         group,

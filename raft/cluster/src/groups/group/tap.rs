@@ -100,10 +100,6 @@ impl DeliveryBuffer {
         *self.heads.borrow()
     }
 
-    pub(crate) fn heads(&self) -> &Arc<watch::Sender<Pos>> {
-        &self.heads
-    }
-
     /// Initializes the head when the replica opens.
     pub(crate) fn begin(&self, head: Pos) {
         // The replica is already running and may have advanced the head.

@@ -19,6 +19,8 @@ use crate::api::ReadError;
 use crate::api::Replay;
 use crate::api::storage_error;
 use crate::groups::Groups;
+use crate::groups::feed::wire::WatchId;
+use crate::groups::feed::wire::WatchUpdate;
 use crate::groups::history;
 use crate::rpc::feed::FeedRequest;
 use crate::rpc::feed::FollowRequest;
@@ -54,24 +56,72 @@ pub(crate) async fn feed(
     }))
 }
 
-/// Waits for events after `request.after`. Holds no group handle while waiting, so a followed channel can
-/// hibernate.
+pub(crate) fn update_watches(
+    groups: &Arc<Groups>,
+    from: NodeId,
+    update: WatchUpdate,
+) -> Result<(), Rejection> {
+    groups.feeds.watches.update(from, update, |watch| {
+        let groups = Arc::clone(groups);
+        async move { wait_for_events(&groups, GroupId(watch.group), watch.after).await }
+    })
+}
+
+pub(crate) async fn poll_watches(
+    groups: Arc<Groups>,
+    from: NodeId,
+    list: u64,
+) -> Result<Vec<WatchId>, Rejection> {
+    groups.feeds.watches.poll(from, list).await
+}
+
+/// Waits until the local replica has events after `after`, or can no longer be followed. The channel can hibernate
+/// meanwhile.
+async fn wait_for_events(groups: &Groups, id: GroupId, after: Pos) {
+    // Subscribe first, so that no event and no release is missed after the check.
+    let mut heads = groups.feeds.heads.follow(id);
+    // An open replica publishes its head, so the feed of a busy channel reads nothing from the store here.
+    let is_closed = groups.registry.look(id, |it| it.open_replica().is_some()) != Some(true);
+    if is_closed && is_idle(groups, id, after) != Ok(true) {
+        return;
+    }
+    if is_closed && has_unapplied_entries(groups, id) {
+        let group = groups.get(id);
+        group.load_record();
+        if group.can_serve_locally() {
+            // If this fails, the channel has no leader. The next one commits the entries.
+            let _ = group.is_caught_up().await;
+        }
+    }
+    // An error means that the replica has moved away.
+    let _ = heads.wait_for(|head| *head > after).await;
+}
+
+/// Whether this node holds the channel, and has stored no events after `after`.
+fn is_idle(groups: &Groups, id: GroupId, after: Pos) -> Result<bool, ReadError> {
+    if groups.has_moved_away(id)? || groups.is_deleted(id)? {
+        return Ok(false);
+    }
+    let row = groups.ctx.store.state_row(id, &channel::head_key());
+    let head = channel::decode_head(row.map_err(storage_error)?.as_deref());
+    Ok(head.map_err(storage_error)?.pos() <= after)
+}
+
+/// Whether a closed replica has entries that a crash left unapplied. They may be acknowledged events.
+fn has_unapplied_entries(groups: &Groups, id: GroupId) -> bool {
+    let position = groups.ctx.store.position(id);
+    position.is_ok_and(|it| it.last > it.applied)
+}
+
+/// Waits for events after `request.after`, and returns them.
 async fn next_update(groups: &Groups, request: FollowRequest) -> Result<Update, ReadError> {
     let id = GroupId(request.group);
-    let heads = match groups.feeds.of(id) {
-        Some(heads) => heads,
-        None => {
-            let (_group, replica) = open_for_read(groups, id).await?;
-            Arc::clone(replica.tap.heads())
-        }
-    };
-    groups.feeds.follow(id, &heads);
+    if groups.recovery.may_have_lost_state(id) {
+        return Err(ReadError::Recovering);
+    }
     let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
-    // Drop the sender, so that the wait ends if the replica moves away.
-    let mut changes = heads.subscribe();
-    drop(heads);
-    let newer = changes.wait_for(|head| *head > request.after);
-    if tokio::time::timeout(wait, newer).await.is_err() {
+    let events = wait_for_events(groups, id, request.after);
+    if tokio::time::timeout(wait, events).await.is_err() {
         // A timeout is not an error: nothing has happened.
         return Ok(Update::Events(Committed::empty(request.after)));
     }

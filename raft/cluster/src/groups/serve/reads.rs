@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_machine::Extent;
 use accord_machine::channel;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -15,6 +16,7 @@ use crate::api::ReadError;
 use crate::groups::Groups;
 use crate::groups::agenda;
 use crate::groups::history;
+use crate::groups::unopened_head;
 use crate::rpc::agenda::AgendaRequest;
 use crate::rpc::agenda::QueryResult;
 use crate::rpc::messages::ReadRequest;
@@ -64,7 +66,13 @@ async fn answer(
     from: NodeId,
     request: &QueryRequest,
 ) -> Result<Messages, ReadError> {
-    let (group, _) = open_for_read(groups, GroupId(request.group)).await?;
+    let id = GroupId(request.group);
+    if request.query == Query::Extent
+        && let Some(extent) = unopened_extent(groups, id).await
+    {
+        return Ok(Messages::empty(extent));
+    }
+    let (group, _) = open_for_read(groups, id).await?;
     let replica = group.caught_up(request.consistency()).await?;
     // Many large snapshots would fill the link's queue, which replication shares. The peer retries.
     if matches!(request.query, Query::State { .. })
@@ -84,4 +92,17 @@ async fn answer(
         request.reader.as_deref(),
     )
     .await
+}
+
+/// Returns the bounds of a hibernating channel's history, so that a subscriber on another node does not wake it.
+async fn unopened_extent(groups: &Groups, id: GroupId) -> Option<Extent> {
+    let group = groups.get(id);
+    if group.open_replica().is_some() || groups.is_deleted(id) != Ok(false) {
+        return None;
+    }
+    group.load_record();
+    match group.can_serve_locally() {
+        true => unopened_head::of(groups, &group).await,
+        false => None,
+    }
 }
