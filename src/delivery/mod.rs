@@ -26,6 +26,7 @@ pub mod signals;
 mod streams;
 mod subscription;
 mod tail;
+mod typing;
 pub mod websocket;
 
 use std::collections::HashMap;
@@ -61,9 +62,11 @@ pub use ring::ReadResult;
 pub use subscription::Subscription;
 
 use crate::agents::delta::Delta;
+use crate::presence::Audience;
 use crate::presence::DisplayNames;
-use crate::presence::Notice;
+use crate::presence::Listeners;
 use crate::presence::Presence;
+use crate::presence::Report;
 use crate::telemetry::counters::Counters;
 use streams::Streams;
 use tail::Tail;
@@ -170,17 +173,6 @@ impl Hub {
         subscription.apply_framing(said.iter().map(Delta::frame).collect())
     }
 
-    /// Forwards a presence notice to the channel's subscribers.
-    pub fn notify(&self, channel: GroupId, notice: &Notice) {
-        match (self.tail(channel), notice) {
-            (Some(tail), Notice::Presence { .. }) => tail.event(&notice.frame(&self.names)),
-            (Some(tail), Notice::Occupancy(_)) => {
-                tail.multiplexed_event(&notice.frame(&self.names))
-            }
-            (None, _) => {}
-        }
-    }
-
     fn join(self: &Arc<Self>, channel: GroupId, id: Uuid) -> Subscription {
         let tail = {
             let mut shard = self.shard(channel);
@@ -270,6 +262,22 @@ impl Hub {
     }
 }
 
+impl Listeners for Hub {
+    fn audience(&self, channel: GroupId) -> Option<Audience> {
+        let tail = self.tail(channel)?;
+        Some(Audience {
+            server: tail.record()?.server,
+            subscribers: tail.subscribers(),
+        })
+    }
+
+    fn notify(&self, channel: GroupId, report: &Report) {
+        if let Some(tail) = self.tail(channel) {
+            tail.presence(report);
+        }
+    }
+}
+
 impl Delivery for Hub {
     fn committed(&self, channel: GroupId, batch: &Arc<Committed>) {
         let replies = batch.messages.iter().filter(|m| m.agent.is_some());
@@ -337,6 +345,12 @@ impl Delivery for Hub {
                 .iter()
                 .for_each(|tail| tail.signal(event));
         }
+        if typing::is_typing(event) {
+            return self
+                .tail(channel)
+                .iter()
+                .for_each(|tail| tail.typing(event));
+        }
         // Record deltas even without subscribers: a client may connect before the reply is complete.
         let _streams = match Delta::parse(event) {
             Some(delta) => {
@@ -362,6 +376,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::presence::Notice;
+    use crate::presence::PresenceEvent;
 
     const CHANNEL: GroupId = GroupId(7);
 
@@ -485,6 +501,30 @@ mod tests {
         rich.read_events(&mut out);
         plain.read_events(&mut out);
         assert_eq!(texts(&out), ["{}"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_channel_drops_typing_and_loses_no_presence() {
+        let hub = hub();
+        let mut subscriptions: Vec<_> = (0..100).map(|_| hub.join(CHANNEL, Uuid::nil())).collect();
+        hub.with_events(&mut subscriptions[0]);
+        let join = |number: usize| Notice::Presence {
+            username: number.to_string(),
+            event: PresenceEvent::Join,
+        };
+        let report = Report {
+            changes: (0..100).map(join).collect(),
+            occupancy: None,
+        };
+        hub.notify(CHANNEL, &report);
+        for number in 0..100 {
+            let frame = format!(r#"{{"type":"typing","username":"{number}"}}"#);
+            hub.ephemeral(CHANNEL, &frame.into());
+        }
+        let mut out = Vec::new();
+        assert!(!subscriptions[0].read_events(&mut out));
+        let typists = out.iter().filter(|frame| typing::is_typing(frame));
+        assert_eq!((out.len(), typists.count()), (104, 4));
     }
 
     #[tokio::test]

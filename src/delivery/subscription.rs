@@ -21,6 +21,7 @@ use super::outlet::Outlet;
 use super::ring::ReadResult;
 use super::signals::SignalWindow;
 use super::tail::EPHEMERAL_EVENTS_MAX;
+use super::tail::EphemeralEvent;
 use super::tail::Tail;
 use crate::presence::Name;
 use crate::presence::Occupancy;
@@ -31,7 +32,7 @@ pub struct Subscription {
     hub: Arc<Hub>,
     tail: Arc<Tail>,
     woken: watch::Receiver<Pos>,
-    events: Option<broadcast::Receiver<Bytes>>,
+    events: Option<broadcast::Receiver<EphemeralEvent>>,
     cursor: Cursor,
     /// The position of the channel's last change when the subscription started or last read a page. The events
     /// up to it are read from storage, because the tail may hold text that has been deleted since.
@@ -89,7 +90,7 @@ impl Subscription {
     /// Marks the user as present in the channel until the subscription is dropped.
     pub fn show(&mut self, user: &Username) {
         if self.user.is_none() {
-            self.user = self.hub.presence.enter(self.tail.group, user);
+            self.user = self.hub.presence.enter(self.channel(), user);
         }
     }
 
@@ -268,7 +269,7 @@ impl Subscription {
         let mut has_missed = false;
         for _ in 0..=EPHEMERAL_EVENTS_MAX {
             match events.try_recv() {
-                Ok(event) => out.push(event),
+                Ok(event) => event.append_to(out),
                 // The receiver resumes at the oldest buffered event.
                 Err(broadcast::error::TryRecvError::Lagged(_)) => has_missed = true,
                 Err(_) => break,
@@ -316,7 +317,7 @@ impl Subscription {
             () = news => {}
             event = event => {
                 if let Ok(event) = event {
-                    out.push(event);
+                    event.append_to(out);
                 }
             }
         }
@@ -331,7 +332,7 @@ impl Drop for Subscription {
                 .cursors(|cursors| cursors.remove(self.tail.id));
         }
         if let Some(user) = &self.user {
-            self.hub.presence.leave(self.tail.group, user);
+            self.hub.presence.leave(self.channel(), user);
         }
         self.hub.unsubscribed(self.tail.group);
     }

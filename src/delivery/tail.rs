@@ -24,6 +24,7 @@ use tokio::sync::Notify;
 use tokio::sync::OnceCell;
 use tokio::sync::broadcast;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::Gap;
@@ -38,9 +39,11 @@ use super::outlet::MessageSource;
 use super::ring::ReadResult;
 use super::ring::Ring;
 use super::signals::{SignalBuffer, wake_interval};
+use super::typing::TypingLimit;
 use super::websocket;
 use super::websocket::FLUSH_BYTES_MAX;
 use crate::presence::DisplayNames;
+use crate::presence::Report;
 use crate::telemetry::counters::Counters;
 
 /// The capacity of the ephemeral event buffer. A connection that lags further loses events.
@@ -50,6 +53,22 @@ pub(super) const EPHEMERAL_EVENTS_MAX: usize = 64;
 /// then drops the buffered signals.
 const SIGNAL_RETRY_DELAY: Duration = Duration::from_millis(400);
 const SIGNAL_RETRIES: u32 = 2;
+
+/// An entry of the ephemeral event buffer.
+#[derive(Clone, Debug)]
+pub(super) enum EphemeralEvent {
+    Frame(Bytes),
+    Frames(Arc<[Bytes]>),
+}
+
+impl EphemeralEvent {
+    pub(super) fn append_to(self, out: &mut Vec<Bytes>) {
+        match self {
+            EphemeralEvent::Frame(frame) => out.push(frame),
+            EphemeralEvent::Frames(frames) => out.extend_from_slice(&frames),
+        }
+    }
+}
 
 /// The delivery state of one channel, shared by its subscribers on this node.
 #[derive(Debug)]
@@ -61,7 +80,8 @@ pub struct Tail {
     head: watch::Sender<Pos>,
     /// The event channels, indexed by [`Framing`]. Each takes 5 KiB, so it is allocated on first use: on a
     /// node with many plain sockets, most channels never need one.
-    events: [OnceLock<broadcast::Sender<Bytes>>; 2],
+    events: [OnceLock<broadcast::Sender<EphemeralEvent>>; 2],
+    typing: Mutex<TypingLimit>,
     signals: Mutex<SignalBuffer>,
     signal_arrived: Notify,
     /// The attachment, and the single copy of the channel record that all subscribers share.
@@ -86,6 +106,7 @@ impl Tail {
             ring: Mutex::new(Ring::of(recent)),
             head: watch::Sender::default(),
             events: Default::default(),
+            typing: Mutex::default(),
             signals: Mutex::default(),
             signal_arrived: Notify::new(),
             attachment: OnceCell::new(),
@@ -120,17 +141,43 @@ impl Tail {
 
     /// Sends an ephemeral event to the connections that have events enabled.
     pub fn event(&self, event: &Bytes) {
-        if let Some(events) = self.events[Framing::Bare as usize].get() {
-            // Sending fails only if there are no receivers left.
-            let _ = events.send(event.clone());
-        }
-        self.multiplexed_event(event);
+        self.send(Framing::Bare, || EphemeralEvent::Frame(event.clone()));
+        self.send(Framing::Named, || {
+            EphemeralEvent::Frame(named(event, self.id))
+        });
     }
 
-    /// Sends an ephemeral event to multiplexed sockets only.
-    pub fn multiplexed_event(&self, event: &Bytes) {
-        if let Some(events) = self.events[Framing::Named as usize].get()
-            && events.send(named(event, self.id)).is_ok()
+    /// Like [`Tail::event`], but drops the frame if a large channel has had too many.
+    pub(super) fn typing(&self, frame: &Bytes) {
+        let is_admitted = lock(&self.typing).admit(frame, self.subscribers(), Instant::now());
+        if is_admitted {
+            self.event(frame);
+        }
+    }
+
+    /// Sends a presence report as one event, which wakes each connection once.
+    pub(super) fn presence(&self, report: &Report) {
+        for (framing, notices) in [
+            (Framing::Bare, &report.changes[..]),
+            (Framing::Named, report.for_multiplexed()),
+        ] {
+            if notices.is_empty() {
+                continue;
+            }
+            self.send(framing, || {
+                let mut frames: Vec<_> = notices.iter().map(|it| it.frame(&self.names)).collect();
+                self.frame(framing, &mut frames);
+                EphemeralEvent::Frames(frames.into())
+            });
+        }
+    }
+
+    /// Encodes an event only if a connection with this framing listens.
+    fn send(&self, framing: Framing, encode: impl FnOnce() -> EphemeralEvent) {
+        if let Some(events) = self.events[framing as usize].get()
+            && events.receiver_count() > 0
+            && events.send(encode()).is_ok()
+            && framing == Framing::Named
         {
             self.fanout.wake_multiplexed(self.id);
         }
@@ -182,7 +229,7 @@ impl Tail {
         lock(&self.signals)
     }
 
-    pub(super) fn events(&self, framing: Framing) -> broadcast::Receiver<Bytes> {
+    pub(super) fn events(&self, framing: Framing) -> broadcast::Receiver<EphemeralEvent> {
         let events = &self.events[framing as usize];
         events
             .get_or_init(|| broadcast::Sender::new(EPHEMERAL_EVENTS_MAX))

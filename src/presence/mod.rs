@@ -1,21 +1,24 @@
 //! Tracks the users who are connected to each channel (docs/adr/0032).
 //!
 //! ```text
-//! sockets ──enter, leave──▶ Roster ──rate-limited notices──▶ this node's sockets
+//! sockets ──enter, leave──▶ Roster ──changed channels──▶ Pacer ──reports──▶ this node's sockets
 //!                            │  ▲
 //!                       Replication: updates to and from each peer
 //! ```
 //! Every node tracks the users of every channel, in memory only. Presence writes no log entries and wakes no
 //! hibernating channel.
 
+mod backlog;
 mod names;
 mod notice;
+mod pacer;
 mod replication;
 mod roster;
 
 use std::sync::Mutex;
 use std::time::Duration;
 
+use accord_raft::Channel;
 use accord_raft::GroupId;
 use accord_raft::Node;
 use accord_raft::NodeId;
@@ -32,6 +35,11 @@ pub use names::DisplayNames;
 pub use notice::Named;
 pub use notice::Notice;
 pub use notice::Occupancy;
+#[cfg(test)]
+pub use notice::PresenceEvent;
+pub use notice::Report;
+pub use pacer::Audience;
+use pacer::Pacer;
 use replication::PEERS_MAX;
 use replication::Replication;
 pub use roster::Name;
@@ -39,6 +47,15 @@ use roster::Tick;
 
 /// The roster's unit of time. Changes within one tick are sent to sockets and peers as a batch.
 const TICK: Duration = Duration::from_millis(1_000 / roster::SECOND as u64);
+
+type ServerId = [u8; 16];
+
+/// The connections that receive presence on this node.
+pub trait Listeners {
+    /// Returns `None` if the channel has no subscribers.
+    fn audience(&self, channel: GroupId) -> Option<Audience>;
+    fn notify(&self, channel: GroupId, report: &Report);
+}
 
 /// The presence service of one node.
 #[derive(Debug)]
@@ -65,14 +82,18 @@ impl Presence {
 
     /// Registers a socket of `user`. Returns `None` if the roster is full. Otherwise the caller must later
     /// pass the returned name to [`Presence::leave`].
-    pub fn enter(&self, channel: GroupId, user: &Username) -> Option<Name> {
-        let mut state = lock(&self.state);
+    pub fn enter(&self, channel: &Channel, user: &Username) -> Option<Name> {
+        let name = {
+            let mut state = lock(&self.state);
+            let has_entered = state.enter(channel.server, GroupId(channel.group), user);
+            has_entered.then(|| state.roster.name(user))
+        };
         self.wake();
-        state.enter(channel, user).then(|| state.roster.name(user))
+        name
     }
 
-    pub fn leave(&self, channel: GroupId, user: &Username) {
-        lock(&self.state).leave(channel, user, self.now());
+    pub fn leave(&self, channel: &Channel, user: &Username) {
+        lock(&self.state).leave(channel.server, GroupId(channel.group), user, self.now());
         self.wake();
     }
 
@@ -98,9 +119,9 @@ impl Presence {
         is_accepted
     }
 
-    /// Sends updates to peers and passes notices to `notify`. Runs until the future is dropped.
-    pub async fn run(&self, node: &Node, notify: impl Fn(GroupId, &Notice)) {
-        tokio::join!(self.send_to_peers(node), self.publish(node, notify));
+    /// Sends updates to peers and reports to `listeners`. Runs until the future is dropped.
+    pub async fn run(&self, node: &Node, listeners: &impl Listeners) {
+        tokio::join!(self.send_to_peers(node), self.publish(node, listeners));
     }
 
     /// Runs a send loop for each peer, and restarts the loops when the cluster's nodes change. If that cancels an
@@ -130,21 +151,33 @@ impl Presence {
         }
     }
 
-    async fn publish(&self, node: &Node, notify: impl Fn(GroupId, &Notice)) {
+    async fn publish(&self, node: &Node, listeners: &impl Listeners) {
+        let mut pacer = Pacer::default();
         loop {
-            let (notices, is_settled) = {
-                let mut state = lock(&self.state);
-                (state.tick(self.now()), state.roster.is_settled())
-            };
-            for (channel, notice) in &notices {
-                notify(*channel, notice);
-                tokio::task::consume_budget().await;
-            }
-            match notices.is_empty() && is_settled {
-                true => drop(timeout_at(node.next_beat(), self.changed.notified()).await),
-                false => pause(TICK).await,
+            match self.report_due(&mut pacer, listeners).await {
+                true => pause(TICK).await,
+                false => drop(timeout_at(node.next_beat(), self.changed.notified()).await),
             }
         }
+    }
+
+    /// Sends the reports of one tick. Returns false if there were none, and none is waiting.
+    async fn report_due(&self, pacer: &mut Pacer, listeners: &impl Listeners) -> bool {
+        let (changed, mut unheard) = (lock(&self.state).tick(self.now()), Vec::new());
+        for channel in changed {
+            match listeners.audience(channel) {
+                Some(audience) => pacer.push(channel, audience),
+                None => unheard.push(channel),
+            }
+        }
+        let is_busy = !(pacer.is_idle() && unheard.is_empty());
+        // A channel without an audience is reported too, because it may have gained one since.
+        for channel in pacer.tick().into_iter().chain(unheard) {
+            let report = lock(&self.state).roster.report(channel, self.now());
+            listeners.notify(channel, &report);
+            tokio::task::consume_budget().await;
+        }
+        is_busy || !lock(&self.state).roster.is_settled()
     }
 
     async fn send(&self, node: &Node, peer: usize, id: NodeId) {
@@ -177,5 +210,74 @@ impl Presence {
     fn now(&self) -> Tick {
         let ticks = self.began.elapsed().as_millis() / TICK.as_millis();
         Tick::try_from(ticks).unwrap_or(Tick::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::cell::RefCell;
+    use std::collections::BTreeMap;
+    use std::collections::BTreeSet;
+
+    use super::roster::tests::user;
+    use super::*;
+
+    const SERVER: ServerId = [1; 16];
+
+    /// Multiplexed sockets. Each keeps the list of its channel's users, as a client does.
+    #[derive(Default)]
+    struct Sockets {
+        lists: RefCell<BTreeMap<GroupId, Vec<BTreeSet<String>>>>,
+        frames: Cell<usize>,
+    }
+
+    impl Listeners for Sockets {
+        fn audience(&self, channel: GroupId) -> Option<Audience> {
+            Some(Audience {
+                server: SERVER,
+                subscribers: self.lists.borrow().get(&channel)?.len(),
+            })
+        }
+
+        fn notify(&self, channel: GroupId, report: &Report) {
+            for list in self.lists.borrow_mut().entry(channel).or_default() {
+                for notice in report.for_multiplexed() {
+                    self.frames.set(self.frames.get() + 1);
+                    match notice.clone() {
+                        Notice::Occupancy(it) => *list = it.users.into_iter().flatten().collect(),
+                        Notice::Presence { username, event } => match event {
+                            PresenceEvent::Join => drop(list.insert(username)),
+                            PresenceEvent::Leave => drop(list.remove(&username)),
+                        },
+                    }
+                }
+            }
+        }
+    }
+
+    /// Models one of three nodes. Within three seconds, 90 users join each of 600 channels. A frame for each change
+    /// would make 45 for each subscription.
+    #[tokio::test(start_paused = true)]
+    async fn a_reconnect_storm_costs_a_few_frames_for_each_subscription() {
+        let (presence, sockets) = (Presence::new(100_000), Sockets::default());
+        let mut pacer = Pacer::default();
+        for tick in 0..30 {
+            for channel in (0..600).map(GroupId) {
+                let roster = &mut lock(&presence.state).roster;
+                roster.enter_remote(0, channel, &user(3 * tick));
+                roster.enter_remote(1, channel, &user(3 * tick + 1));
+                roster.enter(SERVER, channel, &user(3 * tick + 2));
+                let joined = roster.occupancy(channel).users.into_iter().flatten();
+                let mut lists = sockets.lists.borrow_mut();
+                lists.entry(channel).or_default().push(joined.collect());
+            }
+            presence.report_due(&mut pacer, &sockets).await;
+        }
+        while presence.report_due(&mut pacer, &sockets).await {}
+        let lists = sockets.lists.take();
+        assert!(lists.values().flatten().all(|list| list.len() == 90));
+        let frames = sockets.frames.get();
+        assert!(frames <= 4 * 600 * 30, "{frames} frames");
     }
 }

@@ -7,6 +7,24 @@ use serde::Serialize;
 
 use super::DisplayNames;
 
+/// The changes in a channel since its last report.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The joins and leaves, in order. A crowd has none.
+    pub changes: Vec<Notice>,
+    /// The resulting state, if the channel is or was a crowd, or the changes are many.
+    pub occupancy: Option<Notice>,
+}
+
+impl Report {
+    /// Returns the notices for multiplexed sockets. Other connections know only `changes`.
+    pub fn for_multiplexed(&self) -> &[Notice] {
+        self.occupancy
+            .as_ref()
+            .map_or(&self.changes, std::slice::from_ref)
+    }
+}
+
 /// A `presence` or `occupancy` frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -55,7 +73,7 @@ impl Occupancy {
     }
 
     fn display_names(&self, names: &DisplayNames) -> BTreeMap<&str, String> {
-        names.of_each(self.users.iter().flatten().map(String::as_str))
+        names.of_listed(self.users.iter().flatten().map(String::as_str))
     }
 }
 

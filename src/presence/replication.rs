@@ -4,7 +4,6 @@
 //! new stream replaces the old one and resends all local users. An empty update is a heartbeat. The users of
 //! a peer that sends nothing for [`LINGER`] are removed.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use accord_raft::GroupId;
@@ -13,7 +12,8 @@ use accord_raft::names::Username;
 use serde::Deserialize;
 use serde::Serialize;
 
-use super::notice::Notice;
+use super::ServerId;
+use super::backlog::Backlog;
 use super::roster::LINGER;
 use super::roster::Name;
 use super::roster::Roster;
@@ -76,7 +76,7 @@ struct Peer {
 enum Stream {
     Closed,
     Opening,
-    Open(VecDeque<(GroupId, Name, bool)>),
+    Open(Backlog<(GroupId, Name, bool)>),
 }
 
 impl Replication {
@@ -123,19 +123,19 @@ impl Replication {
     }
 
     /// Registers a local socket. Returns false if the roster is full.
-    pub fn enter(&mut self, channel: GroupId, user: &Username) -> bool {
-        let sockets = self.roster.enter(channel, user);
+    pub fn enter(&mut self, server: ServerId, channel: GroupId, user: &Username) -> bool {
+        let sockets = self.roster.enter(server, channel, user);
         if sockets == 1 {
             self.local += 1;
-            self.enqueue(channel, user, true);
+            self.enqueue(server, channel, user, true);
         }
         sockets > 0
     }
 
-    pub fn leave(&mut self, channel: GroupId, user: &Username, now: Tick) {
+    pub fn leave(&mut self, server: ServerId, channel: GroupId, user: &Username, now: Tick) {
         if self.roster.leave(channel, user, now) {
             self.local -= 1;
-            self.enqueue(channel, user, false);
+            self.enqueue(server, channel, user, false);
         }
     }
 
@@ -149,14 +149,11 @@ impl Replication {
             ..Update::default()
         };
         match stream {
-            Stream::Open(waiting) if self.local > 0 || !waiting.is_empty() => {
-                let changes = waiting.drain(..waiting.len().min(UPDATE_CHANGES_MAX));
+            Stream::Open(waiting) if self.local > 0 || waiting.count() > 0 => {
+                let changes = std::iter::from_fn(|| waiting.pop()).take(UPDATE_CHANGES_MAX);
                 let changes = changes
                     .map(|(channel, name, is_here)| (channel.0, name.as_str().to_owned(), is_here));
                 update.changes = changes.collect();
-                if waiting.is_empty() {
-                    waiting.shrink_to_fit();
-                }
             }
             _ if self.local > 0 => (*stream, update.is_first) = (Stream::Opening, true),
             _ => {
@@ -172,11 +169,11 @@ impl Replication {
         if !is_accepted {
             *stream = Stream::Closed;
         } else if matches!(stream, Stream::Opening) {
-            let here = self
-                .roster
-                .local()
-                .map(|(channel, name)| (channel, Arc::clone(name), true));
-            *stream = Stream::Open(here.collect());
+            let mut waiting = Backlog::default();
+            for (server, channel, name) in self.roster.local() {
+                waiting.push(server, (channel, Arc::clone(name), true));
+            }
+            *stream = Stream::Open(waiting);
         }
     }
 
@@ -200,8 +197,8 @@ impl Replication {
         true
     }
 
-    /// Expires silent peers and returns the notices that are due.
-    pub fn tick(&mut self, now: Tick) -> Vec<(GroupId, Notice)> {
+    /// Expires silent peers and returns the channels that have become due for a report.
+    pub fn tick(&mut self, now: Tick) -> Vec<GroupId> {
         for (index, peer) in self.peers.iter_mut().enumerate() {
             if let Some((_, at)) = peer
                 .received
@@ -213,14 +210,16 @@ impl Replication {
         self.roster.tick(now)
     }
 
-    fn enqueue(&mut self, channel: GroupId, user: &Username, is_here: bool) {
+    fn enqueue(&mut self, server: ServerId, channel: GroupId, user: &Username, is_here: bool) {
         let name = self.roster.name(user);
         for Peer { stream, .. } in &mut self.peers {
             match stream {
-                Stream::Open(waiting) if waiting.len() > self.local + BACKLOG_MAX => {
+                Stream::Open(waiting) if waiting.count() > self.local + BACKLOG_MAX => {
                     *stream = Stream::Closed
                 }
-                Stream::Open(waiting) => waiting.push_back((channel, Arc::clone(&name), is_here)),
+                Stream::Open(waiting) => {
+                    waiting.push(server, (channel, Arc::clone(&name), is_here))
+                }
                 Stream::Closed | Stream::Opening => {}
             }
         }
@@ -235,6 +234,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
     use std::collections::BTreeSet;
 
+    const SERVER: ServerId = [1; 16];
     const CHANNEL: GroupId = GroupId(7);
 
     fn with_peer(random: u64) -> Replication {
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn a_new_peer_inherits_nothing_with_a_slot() {
         let (mut from, mut to) = (with_peer(1), with_peer(2));
-        from.enter(CHANNEL, &user(1));
+        from.enter(SERVER, CHANNEL, &user(1));
         (0..2).for_each(|now| exchange(&mut from, &mut to, now));
         assert_eq!(to.set_peers(&[9, 2], 2), [(0, 2), (1, 9)]);
         assert_eq!(to.set_peers(&[70, 9], 2), [(0, 70), (1, 9)]);
@@ -260,6 +260,18 @@ mod tests {
         assert_eq!(users(&to), 1);
         to.tick(2 * LINGER);
         assert_eq!(users(&to), 0);
+    }
+
+    #[test]
+    fn a_change_overtakes_the_backlog_of_another_server() {
+        let mut from = Replication::new(10_000, 1);
+        from.set_peers(&[2], 0);
+        (0..5_000).for_each(|number| assert!(from.enter(SERVER, CHANNEL, &user(number))));
+        exchange(&mut from, &mut with_peer(2), 0);
+        from.enter([2; 16], GroupId(8), &user(1));
+        let changes = from.next_update(0).unwrap().changes;
+        assert_eq!(changes.len(), UPDATE_CHANGES_MAX);
+        assert_eq!(changes[1], (8, "u1".to_owned(), true));
     }
 
     #[test]
@@ -289,8 +301,8 @@ mod tests {
             for (step, number) in steps {
                 now += 1;
                 match step {
-                    0..=2 if here.remove(&number) => from.leave(CHANNEL, &user(number), now),
-                    0..=2 => prop_assert!(here.insert(number) && from.enter(CHANNEL, &user(number))),
+                    0..=2 if here.remove(&number) => from.leave(SERVER, CHANNEL, &user(number), now),
+                    0..=2 => prop_assert!(here.insert(number) && from.enter(SERVER, CHANNEL, &user(number))),
                     3 => {
                         delayed.extend(from.next_update(0));
                         from.handle_response(0, false);

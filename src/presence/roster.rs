@@ -7,15 +7,16 @@
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::collections::HashSet;
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use accord_raft::GroupId;
 use accord_raft::names::Username;
 
+use super::ServerId;
 use super::notice::Notice;
 use super::notice::Occupancy;
 use super::notice::PresenceEvent;
+use super::notice::Report;
 
 /// The time since the node started. The type is small because every member stores one.
 pub type Tick = u32;
@@ -24,9 +25,12 @@ pub const SECOND: Tick = 10;
 pub const LINGER: Tick = 10 * SECOND;
 /// The maximum number of users listed by name. A larger channel is a *crowd* and reports only its user count.
 const NAMES_MAX: usize = 100;
-/// The maximum number of notices per channel and tick. It is well below the capacity of a tail's event
-/// buffer.
-const NOTICES_MAX: usize = 25;
+/// The number of unreported changes at which a channel forgets their order, and becomes a crowd until its next report.
+const UNREPORTED_MAX: usize = 4 * NAMES_MAX;
+/// A report lists all users if it has more changes than this, plus one for every `NAMES_PER_CHANGE` users. A client
+/// spends about as long on one frame as on that many names.
+const SINGLE_CHANGES_MIN: usize = 4;
+const NAMES_PER_CHANGE: usize = 8;
 
 /// An interned username, shared by all channels of the user.
 pub type Name = Arc<Username>;
@@ -42,9 +46,9 @@ pub struct Roster {
     pub members_max: usize,
     /// Channels that may have members in their grace period.
     lingering: HashSet<GroupId>,
-    /// Channels with unreported changes, and their pending notices.
-    unreported: HashMap<GroupId, VecDeque<Notice>>,
-    /// The time of the next sweep, which expires disconnected members and reports the size of changed crowds.
+    /// Channels with changes that [`Roster::tick`] has not returned yet.
+    changed: HashSet<GroupId>,
+    /// The time of the next sweep, which expires disconnected members.
     next_sweep: Tick,
 }
 
@@ -53,6 +57,12 @@ struct Members {
     by_name: HashMap<Name, Member>,
     /// Set while the channel is a crowd: the names that clients knew before it became one.
     crowd: Option<BTreeSet<String>>,
+    /// The joins and leaves since the last report. A crowd has none.
+    unreported: Vec<Notice>,
+    /// The time after which a crowd is reported again.
+    next_count: Tick,
+    /// Known once a user has entered through this node.
+    server: ServerId,
 }
 
 #[derive(Debug, Default)]
@@ -81,11 +91,15 @@ impl Roster {
 
     /// Registers a local socket. Returns the number of the user's local sockets in the channel, or 0 if the
     /// roster is full.
-    pub fn enter(&mut self, channel: GroupId, user: &Username) -> u32 {
-        self.admit(channel, user).map_or(0, |member| {
+    pub fn enter(&mut self, server: ServerId, channel: GroupId, user: &Username) -> u32 {
+        let sockets = self.admit(channel, user).map_or(0, |member| {
             member.sockets += 1;
             member.sockets
-        })
+        });
+        self.channels
+            .entry(channel)
+            .and_modify(|it| it.server = server);
+        sockets
     }
 
     /// Unregisters a local socket. Returns true if it was the user's last local socket in the channel.
@@ -126,13 +140,13 @@ impl Roster {
     }
 
     /// Returns the members with a socket on this node.
-    pub fn local(&self) -> impl Iterator<Item = (GroupId, &Name)> {
+    pub fn local(&self) -> impl Iterator<Item = (ServerId, GroupId, &Name)> {
         self.channels.iter().flat_map(|(channel, members)| {
             let here = members
                 .by_name
                 .iter()
                 .filter(|(_, member)| member.sockets > 0);
-            here.map(|(name, _)| (*channel, name))
+            here.map(|(name, _)| (members.server, *channel, name))
         })
     }
 
@@ -155,39 +169,36 @@ impl Roster {
             .sample()
     }
 
-    /// Returns true if no notices are pending.
+    /// Returns true if [`Roster::tick`] has returned all changed channels.
     pub fn is_settled(&self) -> bool {
-        self.unreported.is_empty()
+        self.changed.is_empty()
     }
 
-    /// Expires members and returns the notices that are due.
-    pub fn tick(&mut self, now: Tick) -> Vec<(GroupId, Notice)> {
-        let counts = now > self.next_sweep;
-        if counts {
+    /// Expires members, and returns the channels that have become due for a [`Roster::report`].
+    pub fn tick(&mut self, now: Tick) -> Vec<GroupId> {
+        if now > self.next_sweep {
             self.next_sweep = now.saturating_add(SECOND);
             for channel in std::mem::take(&mut self.lingering) {
                 self.expire(channel, now);
             }
         }
-        let mut notices = Vec::new();
-        self.unreported.retain(|channel, waiting| {
-            let Some(members) = self.channels.get_mut(channel) else {
-                return false;
-            };
-            if members.crowd.is_some() {
-                if !counts {
-                    return true;
-                }
-                *waiting = members.count();
-            }
-            let due = waiting.drain(..waiting.len().min(NOTICES_MAX));
-            notices.extend(due.map(|notice| (*channel, notice)));
-            if waiting.is_empty() && members.by_name.is_empty() {
-                self.channels.remove(channel);
-            }
-            !waiting.is_empty()
-        });
-        notices
+        let must_wait = |members: &Members| members.crowd.is_some() && now <= members.next_count;
+        self.changed
+            .extract_if(|channel| !self.channels.get(channel).is_some_and(must_wait))
+            .collect()
+    }
+
+    /// Takes all changes of a channel since its last report.
+    pub fn report(&mut self, channel: GroupId, now: Tick) -> Report {
+        self.changed.remove(&channel);
+        let Some(members) = self.channels.get_mut(&channel) else {
+            return Report::default();
+        };
+        let report = members.report(now);
+        if members.by_name.is_empty() {
+            self.channels.remove(&channel);
+        }
+        report
     }
 
     fn admit(&mut self, channel: GroupId, user: &Username) -> Option<&mut Member> {
@@ -200,12 +211,14 @@ impl Roster {
             let name = self.name(user);
             *self.names.entry(Arc::clone(&name)).or_default() += 1;
             let members = self.channels.entry(channel).or_default();
-            let waiting = self.unreported.entry(channel).or_default();
-            if members.crowd.is_none() && members.by_name.len() == NAMES_MAX {
-                members.become_crowd(std::mem::take(waiting));
+            let is_full =
+                members.by_name.len() == NAMES_MAX || members.unreported.len() >= UNREPORTED_MAX;
+            if members.crowd.is_none() && is_full {
+                members.become_crowd();
             }
             members.by_name.insert(name, Member::default());
-            waiting.extend(members.notice(user, PresenceEvent::Join));
+            members.record(user, PresenceEvent::Join);
+            self.changed.insert(channel);
         }
         self.channels.get_mut(&channel)?.by_name.get_mut(user)
     }
@@ -226,8 +239,8 @@ impl Roster {
             .extract_if(|_, it| !it.is_connected() && now > it.lingers_until);
         for (name, _) in gone.collect::<Vec<_>>() {
             self.members -= 1;
-            let notice = members.notice(&name, PresenceEvent::Leave);
-            self.unreported.entry(channel).or_default().extend(notice);
+            members.record(&name, PresenceEvent::Leave);
+            self.changed.insert(channel);
             match self.names.get_mut(&name) {
                 Some(channels) if *channels > 1 => *channels -= 1,
                 _ => drop(self.names.remove(&name)),
@@ -241,9 +254,9 @@ impl Roster {
 }
 
 impl Members {
-    fn become_crowd(&mut self, unsent: VecDeque<Notice>) {
+    fn become_crowd(&mut self) {
         let mut given = self.names();
-        for notice in unsent.into_iter().rev() {
+        for notice in std::mem::take(&mut self.unreported).into_iter().rev() {
             match notice {
                 Notice::Presence {
                     username,
@@ -259,35 +272,44 @@ impl Members {
         self.crowd = Some(given);
     }
 
-    /// Returns an occupancy notice for a crowd. If the channel is no longer a crowd, also returns the net
-    /// joins and leaves since it became one, because single-channel sockets receive no occupancy notices.
-    fn count(&mut self) -> VecDeque<Notice> {
-        let mut notices = VecDeque::from([Notice::Occupancy(self.occupancy())]);
-        if let Some(given) = self.crowd.take_if(|_| self.by_name.len() <= NAMES_MAX) {
-            let here = self.names();
-            for (names, event) in [
-                (&given - &here, PresenceEvent::Leave),
-                (&here - &given, PresenceEvent::Join),
-            ] {
-                notices.extend(
-                    names
-                        .into_iter()
-                        .map(|username| Notice::Presence { username, event }),
-                );
-            }
+    fn report(&mut self, now: Tick) -> Report {
+        let singles_max = SINGLE_CHANGES_MIN + self.by_name.len() / NAMES_PER_CHANGE;
+        let needs_occupancy = self.crowd.is_some() || self.unreported.len() > singles_max;
+        if self.crowd.is_some() {
+            self.next_count = now.saturating_add(SECOND);
+            self.end_crowd_if_small();
         }
-        notices
+        Report {
+            changes: std::mem::take(&mut self.unreported),
+            occupancy: needs_occupancy.then(|| Notice::Occupancy(self.occupancy())),
+        }
+    }
+
+    /// Records the net joins and leaves since the channel became a crowd, because single-channel sockets receive no
+    /// occupancy notices.
+    fn end_crowd_if_small(&mut self) {
+        let Some(given) = self.crowd.take_if(|_| self.by_name.len() <= NAMES_MAX) else {
+            return;
+        };
+        let here = self.names();
+        for (names, event) in [
+            (&given - &here, PresenceEvent::Leave),
+            (&here - &given, PresenceEvent::Join),
+        ] {
+            let notice = |username| Notice::Presence { username, event };
+            self.unreported.extend(names.into_iter().map(notice));
+        }
     }
 
     fn names(&self) -> BTreeSet<String> {
         self.sample().users.into_iter().flatten().collect()
     }
 
-    fn notice(&self, user: &Username, event: PresenceEvent) -> Option<Notice> {
-        self.crowd.is_none().then(|| Notice::Presence {
-            username: user.as_str().to_owned(),
-            event,
-        })
+    fn record(&mut self, user: &Username, event: PresenceEvent) {
+        if self.crowd.is_none() {
+            let username = user.as_str().to_owned();
+            self.unreported.push(Notice::Presence { username, event });
+        }
     }
 
     fn occupancy(&self) -> Occupancy {
@@ -313,17 +335,23 @@ pub(super) mod tests {
     use super::*;
     use std::ops::Range;
 
+    const SERVER: ServerId = [1; 16];
     const CHANNEL: GroupId = GroupId(7);
 
     pub fn user(number: usize) -> Username {
         Username::parse(format!("u{number}")).unwrap()
     }
 
+    /// Returns the occupancy and the changes of each report.
     fn during(roster: &mut Roster, ticks: Range<Tick>) -> Vec<Notice> {
-        ticks
-            .flat_map(|now| roster.tick(now))
-            .map(|(_, notice)| notice)
-            .collect()
+        let mut notices = Vec::new();
+        for now in ticks {
+            for channel in roster.tick(now) {
+                let report = roster.report(channel, now);
+                notices.extend(report.occupancy.into_iter().chain(report.changes));
+            }
+        }
+        notices
     }
 
     fn moved(number: usize, event: PresenceEvent) -> Notice {
@@ -336,10 +364,10 @@ pub(super) mod tests {
     #[test]
     fn a_user_joins_with_the_first_socket_and_leaves_a_while_after_the_last() {
         let mut roster = Roster::new(1);
-        roster.enter(CHANNEL, &user(1));
+        roster.enter(SERVER, CHANNEL, &user(1));
         roster.enter_remote(0, CHANNEL, &user(1));
         roster.leave(CHANNEL, &user(1), 0);
-        assert_eq!(roster.enter(CHANNEL, &user(2)), 0);
+        assert_eq!(roster.enter(SERVER, CHANNEL, &user(2)), 0);
         assert_eq!(during(&mut roster, 0..500), [moved(1, PresenceEvent::Join)]);
         roster.leave_remote(0, CHANNEL, &user(1), 500);
         assert_eq!(during(&mut roster, 500..601), []);
@@ -350,17 +378,36 @@ pub(super) mod tests {
         assert!(
             roster.channels.is_empty() && roster.names.is_empty() && roster.lingering.is_empty()
         );
-        assert_eq!(roster.enter(CHANNEL, &user(2)), 1);
+        assert_eq!(roster.enter(SERVER, CHANNEL, &user(2)), 1);
     }
 
     #[test]
-    fn a_hundred_at_once_are_named_a_few_at_a_time() {
+    fn many_changes_are_also_reported_as_one_list() {
         let mut roster = Roster::new(1_000);
-        (0..100).for_each(|number| roster.enter_remote(0, CHANNEL, &user(number)));
-        assert_eq!(
-            [0, 1, 2, 3, 4].map(|now| roster.tick(now).len()),
-            [25, 25, 25, 25, 0]
-        );
+        let mut enter = |numbers: Range<usize>| {
+            numbers.for_each(|number| roster.enter_remote(0, CHANNEL, &user(number)));
+            let report = roster.report(CHANNEL, 0);
+            (report.changes.len(), report.for_multiplexed().len())
+        };
+        assert_eq!(enter(0..4), (4, 4));
+        assert_eq!(enter(4..90), (86, 1));
+        assert_eq!(enter(90..100), (10, 10));
+    }
+
+    #[test]
+    fn a_channel_that_waits_long_for_its_report_keeps_only_the_net_changes() {
+        let mut roster = Roster::new(1_000);
+        let mut now = 0;
+        for number in 0..UNREPORTED_MAX {
+            roster.enter_remote(0, CHANNEL, &user(number));
+            roster.leave_remote(0, CHANNEL, &user(number), now);
+            now += 2 * LINGER;
+            roster.tick(now);
+        }
+        roster.enter_remote(0, CHANNEL, &user(7));
+        let report = roster.report(CHANNEL, now);
+        assert_eq!(report.changes, [moved(7, PresenceEvent::Join)]);
+        assert!(report.occupancy.is_some());
     }
 
     #[test]
@@ -391,7 +438,7 @@ pub(super) mod tests {
         (0..3_000).for_each(|number| roster.enter_remote(1, CHANNEL, &user(number)));
         assert_eq!(during(&mut roster, 190..500), []);
 
-        roster.enter(CHANNEL, &user(5));
+        roster.enter(SERVER, CHANNEL, &user(5));
         roster.disconnect_peer(1, 500);
         let rest = Occupancy {
             count: 1,
@@ -405,7 +452,7 @@ pub(super) mod tests {
                 moved(5, PresenceEvent::Join)
             ]
         );
-        roster.enter(CHANNEL, &user(6));
+        roster.enter(SERVER, CHANNEL, &user(6));
         assert_eq!(
             during(&mut roster, 700..701),
             [moved(6, PresenceEvent::Join)]

@@ -344,9 +344,7 @@ async fn watch_memberships(app: Arc<App>) {
 
 async fn share_presence(app: Arc<App>) {
     let hub = &app.hub;
-    hub.presence
-        .run(&app.node, |channel, notice| hub.notify(channel, notice))
-        .await;
+    hub.presence.run(&app.node, &**hub).await;
 }
 
 /// Periodically evicts the tails of idle channels while the tail memory is over its limit.

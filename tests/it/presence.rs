@@ -1,9 +1,11 @@
 //! Who is here.
 
+use std::collections::BTreeSet;
+
 use accord_jepsen::{Api, ChannelRef, wait_until};
 use serde_json::{Value, json};
 
-use crate::multiplex::{join, next};
+use crate::multiplex::{ask, join, next};
 use crate::support::{SOON, own_cluster, rich, run, shared_apis};
 
 /// Waits until the node counts so many, and answers with the names.
@@ -57,6 +59,43 @@ fn a_user_leaves_with_the_last_socket_also_when_a_node_dies_with_it() {
         drop(tabs);
         present(&apis[0], &channel, 1).await;
         expect("ada", "leave").await;
+    });
+}
+
+#[test]
+fn every_kind_of_socket_ends_with_all_users_of_a_burst() {
+    const USERS: usize = 80;
+    run(180, async {
+        let apis = shared_apis().await;
+        let channel = apis[0].new_channel().await.unwrap();
+        let (single, _) = rich(&apis[0], &channel, "u0").await;
+        let mut many = apis[0].connect_many("u1").await.unwrap();
+        let joined = join(&mut many, &channel).await;
+        let mut burst = Vec::new();
+        for number in 2..USERS {
+            let name = format!("u{number}");
+            burst.push(apis[number % 3].connect_many(&name).await.unwrap());
+        }
+        for socket in &mut burst {
+            ask(socket, "join", &channel, json!({})).await;
+        }
+        let names =
+            |list: &Value| serde_json::from_value::<BTreeSet<String>>(list.clone()).unwrap();
+        let lists = [
+            (single, BTreeSet::new(), false),
+            (many, names(&joined["users"]), true),
+        ];
+        for (mut socket, mut users, is_multiplexed) in lists {
+            while users.len() < USERS {
+                let frame = socket.frame().await.unwrap().raw;
+                if is_multiplexed && frame["type"] == "occupancy" {
+                    users = names(&frame["users"]);
+                } else {
+                    assert_eq!(frame["event"], "join", "{frame}");
+                    users.insert(frame["username"].as_str().unwrap().to_owned());
+                }
+            }
+        }
     });
 }
 

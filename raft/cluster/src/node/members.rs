@@ -181,6 +181,16 @@ impl Node {
         Profile::of(&self.ctx().directory_rows(), user).map_err(storage_error)
     }
 
+    /// Returns a number that grows whenever the local directory changes. Later reads see at least that version.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn directory_version(&self) -> Result<u64, ReadError> {
+        let position = self.ctx().store.position(accord_machine::DIRECTORY);
+        let applied = position.map_err(storage_error)?.applied;
+        Ok(applied.map_or(0, |id| id.index))
+    }
+
     /// Stores a display name, and waits until the reachable nodes show it.
     ///
     /// # Errors
