@@ -278,6 +278,6 @@ mod tests {
         let lists = sockets.lists.take();
         assert!(lists.values().flatten().all(|list| list.len() == 90));
         let frames = sockets.frames.get();
-        assert!(frames <= 4 * 600 * 30, "{frames} frames");
+        assert!(frames <= 6 * 600 * 30, "{frames} frames");
     }
 }

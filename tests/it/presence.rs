@@ -90,7 +90,7 @@ fn every_kind_of_socket_ends_with_all_users_of_a_burst() {
                 let frame = socket.frame().await.unwrap().raw;
                 if is_multiplexed && frame["type"] == "occupancy" {
                     users = names(&frame["users"]);
-                } else {
+                } else if frame["type"] == "presence" {
                     assert_eq!(frame["event"], "join", "{frame}");
                     users.insert(frame["username"].as_str().unwrap().to_owned());
                 }
