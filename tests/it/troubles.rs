@@ -192,10 +192,10 @@ fn without_a_majority_every_error_names_the_cause() {
 }
 
 /// Where nodes 1 and 2 believe node 3 to be.
-struct Door {
+pub struct Door {
     address: SocketAddr,
     /// Nowhere while it is closed, which ends what went through.
-    leads_to: watch::Sender<Option<SocketAddr>>,
+    pub leads_to: watch::Sender<Option<SocketAddr>>,
     _task: JoinSet<()>,
 }
 
@@ -220,7 +220,7 @@ impl Door {
 }
 
 /// A cluster whose first nodes, so many of them, find node 3 behind a door, which is open.
-async fn behind_a_door(misled: usize) -> (Door, Cluster) {
+pub async fn behind_a_door(misled: usize) -> (Door, Cluster) {
     let door = Door::closed().await;
     let place = NodePlace {
         peers_seen: vec![(3, door.address)],

@@ -102,6 +102,8 @@ impl Node {
             return Err(NotReady::NoMajority { up, nodes });
         }
         if let Some(why) = health::unreached_by_majority(services) {
+            // No event reports the loss of an incoming link. The server runs this check on every beat.
+            ctx.directory_lag.suspect();
             return Err(NotReady::Unreached(why));
         }
         let directory = services.groups.directory().status();
