@@ -12,6 +12,7 @@ pub(crate) mod holding;
 pub(crate) mod leadership;
 mod open;
 pub(crate) mod openings;
+mod position_rounds;
 pub(crate) mod positions;
 pub(crate) mod readmission;
 pub(crate) mod recovery;
@@ -43,7 +44,7 @@ use crate::budget::Budget;
 use crate::context::Context;
 use crate::fair::PoolUsage;
 use crate::groups::elections::Elections;
-use crate::groups::feed::heads::FeedHeads;
+use crate::groups::feed::Feeds;
 use crate::groups::group::Group;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
@@ -56,14 +57,16 @@ use crate::groups::timers::Timers;
 use crate::health::recovery::Recovery;
 use crate::witness::Witness;
 use openings::OpeningQueue;
+use position_rounds::PositionRounds;
 use registry::Registry;
 
 pub(crate) struct Groups {
     this: Weak<Groups>,
     pub(crate) ctx: Arc<Context>,
     pub(crate) registry: Registry,
-    pub(crate) feeds: FeedHeads,
     pub(crate) reads: ReadPools,
+    pub(crate) feeds: Feeds,
+    position_rounds: Arc<PositionRounds>,
     pub(crate) timers: Arc<Timers>,
     pub(crate) elections: Arc<Elections>,
     /// The number of the directory's deletions whose groups have stopped on this node.
@@ -112,8 +115,9 @@ impl Groups {
             this: Weak::clone(this),
             ctx: Arc::clone(ctx),
             registry: Registry::default(),
-            feeds: FeedHeads::default(),
             reads: ReadPools::new(options.memory.responses),
+            feeds: Feeds::default(),
+            position_rounds: Arc::default(),
             timers: Arc::clone(timers),
             elections: Elections::new(ctx, timers),
             deletions_stopped: watch::Sender::new(deletions),

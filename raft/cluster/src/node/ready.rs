@@ -50,7 +50,8 @@ pub enum NotReady {
 
 impl Node {
     /// Checks that this node can serve all requests: it is active and not stopping, it is connected to a quorum in both
-    /// directions, and the directory has a live leader and is nearly up to date here.
+    /// directions, the directory has a live leader, and the local copy has caught up with that leader since the node
+    /// started or was last cut off.
     ///
     /// # Errors
     /// The first condition that fails.
@@ -101,6 +102,8 @@ impl Node {
             return Err(NotReady::NoMajority { up, nodes });
         }
         if let Some(why) = health::unreached_by_majority(services) {
+            // No event reports the loss of an incoming link. The server runs this check on every beat.
+            ctx.directory_lag.suspect();
             return Err(NotReady::Unreached(why));
         }
         let directory = services.groups.directory().status();
@@ -115,6 +118,9 @@ impl Node {
         if !recovery.is_complete() {
             let groups_left = recovery.groups_left();
             return Err(NotReady::Recovering { groups_left });
+        }
+        if ctx.directory_lag.is_suspected() {
+            return Err(NotReady::Behind);
         }
         match services.groups.knows_nodes() {
             true => Ok(()),

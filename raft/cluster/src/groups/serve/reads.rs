@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::Extent;
 use accord_machine::channel;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -18,6 +19,7 @@ use crate::groups::agenda;
 use crate::groups::history;
 use crate::groups::history::Answer;
 use crate::groups::history::ReadMemory;
+use crate::groups::unopened_head;
 use crate::rpc::agenda::AgendaRequest;
 use crate::rpc::agenda::QueryResult;
 use crate::rpc::messages::ReadRequest;
@@ -69,7 +71,13 @@ async fn answer(
     from: NodeId,
     request: &QueryRequest,
 ) -> Result<Messages, ReadError> {
-    let (group, _) = open_for_read(groups, GroupId(request.group)).await?;
+    let id = GroupId(request.group);
+    if request.query == Query::Extent
+        && let Some(extent) = unopened_extent(groups, id).await
+    {
+        return Ok(Messages::empty(extent));
+    }
+    let (group, _) = open_for_read(groups, id).await?;
     let replica = group.caught_up(request.consistency()).await?;
     // Many large snapshots would fill the link's queue, which replication shares. The peer retries.
     if matches!(request.query, Query::State { .. })
@@ -94,5 +102,18 @@ async fn answer(
             Answer::Found(found) => return Ok(found),
             Answer::Needs(bytes) => memory.wait_for(bytes).await?,
         }
+    }
+}
+
+/// Returns the bounds of a hibernating channel's history, so that a subscriber on another node does not wake it.
+async fn unopened_extent(groups: &Groups, id: GroupId) -> Option<Extent> {
+    let group = groups.get(id);
+    if group.open_replica().is_some() || groups.is_deleted(id) != Ok(false) {
+        return None;
+    }
+    group.load_record();
+    match group.can_serve_locally() {
+        true => unopened_head::of(groups, &group).await,
+        false => None,
     }
 }
