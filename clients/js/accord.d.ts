@@ -618,6 +618,16 @@ type RetentionPreview = {
     messages_removed: number;
     channels_affected: number;
 };
+type Quota = {
+    stored_bytes?: number;
+    channels?: number;
+    write_bytes_per_second?: number;
+};
+type Usage = {
+    stored_bytes: number;
+    channels: number;
+    messages: number;
+};
 /**
  * An absent field is kept, and `null` removes one.
  */
@@ -636,8 +646,9 @@ type ServerInfo = {
     topic?: string;
     data?: Data;
     retention?: Retention;
+    quota?: Quota;
 };
-type ChannelInfo = ServerInfo & DirectFields & {
+type ChannelInfo = Omit<ServerInfo, "quota"> & DirectFields & {
     server_id: string;
     private?: boolean;
     effective_retention?: Retention;
@@ -1339,11 +1350,20 @@ declare class Accord extends Emitter<{
     getServer(server: string, options?: Pick<RequestOptions, "signal">): Promise<ServerInfo>;
     /**
      * @param {string} server
-     * @param {SettingsChange} change
+     * @param {SettingsChange & {quota?: Quota | null}} change A new quota needs `manage` in the whole cluster.
      * @param {CallOptions} [options]
      * @returns {Promise<ServerInfo>}
      */
-    updateServer(server: string, change: SettingsChange, options?: CallOptions): Promise<ServerInfo>;
+    updateServer(server: string, change: SettingsChange & {
+        quota?: Quota | null;
+    }, options?: CallOptions): Promise<ServerInfo>;
+    /**
+     * Returns the approximate size of a server.
+     * @param {string} server
+     * @param {Pick<RequestOptions, "signal">} [options]
+     * @returns {Promise<Usage>}
+     */
+    getUsage(server: string, options?: Pick<RequestOptions, "signal">): Promise<Usage>;
     /**
      * Deletes a server with all its channels and messages.
      * @param {string} server
@@ -1394,4 +1414,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, ValuesChange };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, ValuesChange };

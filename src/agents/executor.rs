@@ -786,7 +786,10 @@ impl WriteKind {
             // After `Stopping`, another node takes over. The other errors do not apply to these writes.
             (
                 WriteKind::Claim | WriteKind::AttemptResult,
-                WriteError::Stopping | WriteError::LevelTooLow { .. } | WriteError::Deleted,
+                WriteError::Stopping
+                | WriteError::LevelTooLow { .. }
+                | WriteError::Deleted
+                | WriteError::Quota(_),
             ) => 1,
         }
     }

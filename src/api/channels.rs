@@ -152,6 +152,7 @@ pub async fn show(
 
 pub async fn update(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     ids: ChannelIds,
     head: Parts,
     Json(mut fields): Json<Fields>,
@@ -161,7 +162,7 @@ pub async fn update(
         fields.omit_name(&direct.title());
     }
     let object = Object::Channel(ids.server.into_bytes(), ids.channel.into_bytes());
-    match super::objects::update(&app, object, &head, fields).await? {
+    match super::objects::update(&app, &caller, object, &head, fields).await? {
         Some(preview) => Ok(preview),
         None => respond(&app, ids).await,
     }

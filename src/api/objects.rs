@@ -17,6 +17,7 @@ use serde_json::value::RawValue;
 
 use super::extract;
 use super::json_of;
+use crate::access::Caller;
 use crate::access::audit::ActionDetails;
 use crate::access::rights::Scope;
 use crate::ops;
@@ -68,13 +69,14 @@ impl From<Retention> for RetentionView {
 /// Updates a server or channel. Returns a response only for a dry run.
 pub(super) async fn update(
     app: &App,
+    caller: &Caller,
     object: Object,
     head: &Parts,
     fields: Fields,
 ) -> Result<Option<Response>, Problem> {
     let is_dry_run = Query::parse(head.uri.query())?.flag("dry_run", false)?;
     let key = extract::idempotency_key(&head.headers)?;
-    let preview = ops::objects::update(app, object, fields, key, is_dry_run).await?;
+    let preview = ops::objects::update(app, caller, object, fields, key, is_dry_run).await?;
     Ok(preview.map(|preview| {
         let view = serde_json::json!({
             "dry_run": true,

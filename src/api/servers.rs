@@ -1,4 +1,4 @@
-//! `/api/servers`: lists, creates, shows and updates servers.
+//! `/api/servers`: lists, creates, shows and updates servers, and reports their usage.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use accord_raft::Consistency;
 use accord_raft::Page;
 use accord_raft::Server;
 use accord_raft::machine::directory::Object;
+use accord_raft::machine::directory::quotas::Quota;
 use accord_raft::machine::directory::settings::Settings;
 use axum::Extension;
 use axum::extract::RawQuery;
@@ -48,6 +49,25 @@ struct ServerView<'a> {
     name: &'a str,
     #[serde(flatten)]
     settings: SettingsView<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quota: Option<QuotaView>,
+}
+
+#[derive(Debug, Serialize)]
+struct QuotaView {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stored_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    channels: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    write_bytes_per_second: Option<u64>,
+}
+
+#[derive(Debug, Serialize)]
+struct UsageView {
+    stored_bytes: u64,
+    channels: u64,
+    messages: u64,
 }
 
 pub async fn list(
@@ -66,7 +86,8 @@ pub async fn list(
             let mut items = Vec::with_capacity(page.items.len());
             for server in page.items {
                 let settings = app.node.settings(Object::Server(server.id))?;
-                items.push((server, settings));
+                let quota = app.node.quota(server.id)?;
+                items.push((server, settings, quota));
             }
             Ok(Page {
                 items,
@@ -74,8 +95,8 @@ pub async fn list(
             })
         }
     };
-    let write = |out: &mut Vec<u8>, (server, settings): &(Server, Settings)| {
-        write_json(out, &view(server, settings));
+    let write = |out: &mut Vec<u8>, (server, settings, quota): &(Server, Settings, Quota)| {
+        write_json(out, &view(server, settings, *quota));
     };
     let list = query.read("/api/servers", &responses, write, read).await;
     list.map_err(|error| Problem::of_read(error, Subject::Server))
@@ -89,7 +110,7 @@ pub async fn create(
     let key = extract::idempotency_key(&headers)?;
     let server = ops::create::server(&app, &create.name, key).await?;
     let settings = Settings::default();
-    let view = view(&server, &settings);
+    let view = view(&server, &settings, Quota::default());
     Ok((Extension(ActionDetails::Id(view.id)), json_of(&view)).into_response())
 }
 
@@ -120,15 +141,28 @@ pub async fn show(
 
 pub async fn update(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     ServerId(id): ServerId,
     head: Parts,
     Json(fields): Json<Fields>,
 ) -> Result<Response, Problem> {
     let object = Object::Server(id.into_bytes());
-    match super::objects::update(&app, object, &head, fields).await? {
+    match super::objects::update(&app, &caller, object, &head, fields).await? {
         Some(preview) => Ok(preview),
         None => respond(&app, id).await,
     }
+}
+
+pub async fn usage(
+    State(app): State<Arc<App>>,
+    ServerId(id): ServerId,
+) -> Result<Response, Problem> {
+    let usage = ops::quota::usage(&app, id).await?;
+    Ok(json_of(&UsageView {
+        stored_bytes: usage.stored_bytes,
+        channels: usage.channels,
+        messages: usage.messages,
+    }))
 }
 
 async fn respond(app: &App, id: Uuid) -> Result<Response, Problem> {
@@ -138,13 +172,19 @@ async fn respond(app: &App, id: Uuid) -> Result<Response, Problem> {
         .node
         .settings(Object::Server(server.id))
         .map_err(of_read)?;
-    Ok(json_of(&view(&server, &settings)))
+    let quota = app.node.quota(server.id).map_err(of_read)?;
+    Ok(json_of(&view(&server, &settings, quota)))
 }
 
-fn view<'a>(server: &'a Server, settings: &'a Settings) -> ServerView<'a> {
+fn view<'a>(server: &'a Server, settings: &'a Settings, quota: Quota) -> ServerView<'a> {
     ServerView {
         id: Uuid::from_bytes(server.id),
         name: &server.name,
         settings: settings.into(),
+        quota: (quota != Quota::default()).then_some(QuotaView {
+            stored_bytes: quota.stored_bytes,
+            channels: quota.channels,
+            write_bytes_per_second: quota.write_bytes_per_second,
+        }),
     }
 }

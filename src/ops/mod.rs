@@ -15,6 +15,7 @@ pub mod members;
 pub mod membership;
 pub mod objects;
 pub mod post;
+pub mod quota;
 pub mod read;
 pub mod rules;
 pub mod schedule;

@@ -10,6 +10,7 @@ use accord_raft::machine::directory::Object;
 use accord_raft::machine::directory::Patch;
 use accord_raft::machine::directory::Update;
 use accord_raft::machine::directory::UpdateRejection;
+use accord_raft::machine::directory::UpdateWithQuota;
 use accord_raft::machine::directory::settings::DATA_BYTES_MAX;
 use accord_raft::machine::directory::settings::Retention;
 use accord_raft::machine::directory::settings::TOPIC_CHARS_MAX;
@@ -22,13 +23,13 @@ use serde_json::value::RawValue;
 
 use super::app::App;
 use super::post;
+use super::quota;
+use super::quota::LIMIT_MAX;
+use crate::access::Caller;
 use crate::parse::data::parse_data;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
-
-/// The highest limit in a retention policy: the largest integer that JavaScript represents exactly.
-const LIMIT_MAX: u64 = (1 << 53) - 1;
 
 /// The fields of an update as the client sent them. `None` is an absent field, and `Some(None)` is `null`.
 #[derive(Debug, Deserialize)]
@@ -41,6 +42,8 @@ pub struct Fields {
     data: Option<Option<Box<RawValue>>>,
     #[serde(default, deserialize_with = "present")]
     retention: Option<Option<serde_json::Value>>,
+    #[serde(default, deserialize_with = "present")]
+    quota: Option<Option<serde_json::Value>>,
 }
 
 impl Fields {
@@ -53,6 +56,7 @@ impl Fields {
 /// Applies an update. A dry run only validates it, and returns what its retention policy would remove.
 pub async fn update(
     app: &App,
+    caller: &Caller,
     object: Object,
     fields: Fields,
     key: Option<&str>,
@@ -80,12 +84,22 @@ pub async fn update(
             retention: parse_set(fields.retention, |policy| parse_retention(&policy))?,
         },
     };
+    let quota = match fields.quota {
+        Some(field) => quota::to_write(app, caller, object, field).await?,
+        None => None,
+    };
     if is_dry_run {
         let preview = super::read::preview_retention(app, object, update.patch.retention);
         return preview.await.map(Some);
     }
-    let updated = app.node.update(&update).await.map(|()| None);
-    updated.map_err(|error| match error {
+    let updated = match quota {
+        Some(quota) => {
+            let operation = UpdateWithQuota { update, quota };
+            Box::pin(app.node.update_with_quota(&operation)).await
+        }
+        None => app.node.update(&update).await,
+    };
+    updated.map(|()| None).map_err(|error| match error {
         ExecuteError::Rejected(UpdateRejection::NotFound) => not_found(object),
         ExecuteError::Rejected(UpdateRejection::KeyReused) => post::key_reused(),
         ExecuteError::Write(error) => Problem::of_write(error, advice(key.as_ref())),

@@ -18,6 +18,8 @@ pub enum Restriction {
     Precondition,
     Members,
     Private,
+    /// `quota`, or one of its sizes outside of it.
+    Quota,
     Retention,
     /// A field of `retention`, outside of it.
     RetentionLimit,
@@ -27,7 +29,7 @@ pub enum Restriction {
     Users,
 }
 
-const NAMES: [(&str, Restriction); 29] = [
+const NAMES: [(&str, Restriction); 32] = [
     ("allow", Restriction::Allow),
     ("banned", Restriction::Banned),
     ("channel", Restriction::Scope),
@@ -41,10 +43,13 @@ const NAMES: [(&str, Restriction); 29] = [
     ("max_messages", Restriction::RetentionLimit),
     ("members", Restriction::Members),
     ("private", Restriction::Private),
+    ("quota", Restriction::Quota),
     ("retention", Restriction::Retention),
     ("server", Restriction::Scope),
+    ("stored_bytes", Restriction::Quota),
     ("username", Restriction::Username),
     ("users", Restriction::Users),
+    ("write_bytes_per_second", Restriction::Quota),
     // Headers.
     ("Accord-Era", Restriction::Era),
     ("If-Match", Restriction::IfMatch),
@@ -149,6 +154,7 @@ impl Restriction {
                 "Name members in the body that creates a channel, or use PUT …/members/USER."
             }
             Private => "Only the body that creates a channel decides whether it is private.",
+            Quota => "Set \"quota\" in the body of a PATCH of the server.",
             Retention | RetentionLimit => {
                 "Set \"retention\" in the body of a PATCH of the server or channel."
             }

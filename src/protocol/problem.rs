@@ -10,6 +10,7 @@ use std::sync::Arc;
 use accord_raft::ExecuteError;
 use accord_raft::Node;
 use accord_raft::NodeId;
+use accord_raft::QuotaExceeded;
 use accord_raft::ReadError;
 use accord_raft::WriteError;
 use accord_raft::machine::NoRejection;
@@ -103,6 +104,7 @@ impl Kind {
     pub const METHOD_NOT_ALLOWED: Kind = Kind::new("method-not-allowed", StatusCode::METHOD_NOT_ALLOWED, "Method not allowed");
     pub const TOO_SLOW: Kind = Kind::new("too-slow", StatusCode::REQUEST_TIMEOUT, "Too slow");
     pub const TOO_LARGE: Kind = Kind::new("too-large", StatusCode::PAYLOAD_TOO_LARGE, "Too large");
+    pub const QUOTA_EXCEEDED: Kind = Kind::new("quota-exceeded", StatusCode::PAYLOAD_TOO_LARGE, "The quota is exceeded");
     pub const UNSUPPORTED_MEDIA_TYPE: Kind = Kind::new("unsupported-media-type", StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported media type");
     pub const UNSUPPORTED_ENCODING: Kind = Kind::new("unsupported-encoding", StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported content encoding");
     pub const UPGRADE_REQUIRED: Kind = Kind::new("upgrade-required", StatusCode::UPGRADE_REQUIRED, "WebSocket upgrade required");
@@ -316,6 +318,15 @@ impl Problem {
                     disks_of(&nodes)
                 ),
             ),
+            WriteError::Quota(exceeded) => {
+                let kind = match exceeded {
+                    QuotaExceeded::StoredBytes(_) | QuotaExceeded::Channels(_) => {
+                        Kind::QUOTA_EXCEEDED
+                    }
+                    QuotaExceeded::WriteRate(_) => Kind::TOO_FAST,
+                };
+                Problem::new(kind, format!("{}.", capitalised(&error.to_string())))
+            }
             WriteError::Deleted => Problem::of_read(ReadError::NotFound, Subject::Channel),
             WriteError::Stopping => Problem::new(
                 Kind::UNAVAILABLE,

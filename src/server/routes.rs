@@ -82,6 +82,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/servers/{server}", Need::List, servers::show, &[])
         .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json, DryRun])
         .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[])
+        .add(Method::GET, "/api/servers/{server}/usage", Need::Operate, servers::usage, &[])
         .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list, &[])
         .add(Method::POST, "/api/servers/{server}/channels", Need::Create, channels::create, &[Json, User])
         .add(Method::POST, "/api/servers/{server}/direct", Need::Write, channels::open_direct, &[Json, User])

@@ -197,6 +197,15 @@ impl Store {
         self.write(vec![step], false, Box::new(drop));
     }
 
+    /// Like [`set_fact_unsynced`](Self::set_fact_unsynced), but deletes the fact.
+    pub fn delete_fact_unsynced(&self, name: &str) {
+        let step = Step::Delete {
+            family: Family::Facts,
+            key: keys::fact(name),
+        };
+        self.write(vec![step], false, Box::new(drop));
+    }
+
     /// Queues a write that belongs to no open group.
     pub(crate) fn write(&self, steps: Vec<Step>, sync: bool, done: Done) {
         let op = Op {

@@ -1,21 +1,24 @@
-// The settings dialog of a channel or a server: name, topic, retention, and deletion.
+// The settings dialog of a channel or a server: name, topic, retention, quota, and deletion.
 
 import { html, nothing, typed } from "../ui/draw.js";
 import { counted } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { focusMain } from "../ui/parts.js";
 import { confirmDeletion, formDialog } from "../ui/prompt.js";
+import { quotaView, toQuota, toQuotaFields } from "./quota.js";
 import { describe, toFields, toPolicy, UNITS_MS } from "./retention.js";
 
+/** @import { Quota, Usage } from "../../accord.js" */
 /** @import { App } from "../app.js" */
 /** @import { Policy, PolicyFields } from "./retention.js" */
-/** @typedef {{name?: string, topic?: string | null, retention?: Policy | null}} Changes */
+/** @typedef {{name?: string, topic?: string | null, retention?: Policy | null, quota?: Quota}} Changes */
 /** @typedef {PolicyFields & {name: string, topic: string}} Fields */
 /**
  * @typedef {object} Subject
  * @property {"channel" | "server"} kind
- * @property {{name: string, topic?: string, retention?: Policy}} current
+ * @property {{name: string, topic?: string, retention?: Policy, quota?: Quota}} current
  * @property {Policy} [inherited]
+ * @property {Promise<Usage>} [usage]
  * @property {(changes: Changes, signal: AbortSignal) => Promise<unknown>} update
  * @property {(policy: Policy | null, signal: AbortSignal) => Promise<{messages_removed: number}>} preview
  * @property {(signal: AbortSignal) => Promise<unknown>} remove
@@ -47,6 +50,7 @@ export function openServerSettings(app, current) {
   openSettings(app, {
     kind: "server",
     current,
+    usage: client.getUsage(current.id),
     update: (changes, signal) => client.updateServer(current.id, changes, { signal }),
     preview: (policy, signal) => client.previewRetention(current.id, undefined, policy, { signal }),
     remove: (signal) => client.deleteServer(current.id, { signal }),
@@ -61,6 +65,10 @@ function openSettings(app, subject) {
   const { kind, current } = subject;
   const initial = { name: current.name, topic: current.topic ?? "", ...toFields(current.retention) };
   const fields = { ...initial };
+  const initialQuota = toQuotaFields(current.quota);
+  const quota = { ...initialQuota };
+  /** @type {Usage | undefined} */
+  let usage;
   const remove = () => {
     dialog.close();
     askToDelete(app, subject);
@@ -68,7 +76,7 @@ function openSettings(app, subject) {
   const form = {
     title: kind === "channel" ? "Channel settings" : "Server settings",
     verb: "Save",
-    body: () => fieldsView(subject, fields, initial),
+    body: () => [fieldsView(subject, fields, initial), kind === "server" ? quotaView(quota, usage) : nothing],
     aside: html`<button type="button" class="quiet aside bad" @click=${remove}>Delete ${kind}…</button>`,
   };
   const dialog = formDialog(form, async (_, signal) => {
@@ -78,12 +86,21 @@ function openSettings(app, subject) {
     if (fields.name !== initial.name) changes.name = fields.name.trim();
     if (fields.topic !== initial.topic) changes.topic = fields.topic.trim() || null;
     if (isPolicyChanged(fields, initial)) changes.retention = toPolicy(fields);
+    if (JSON.stringify(quota) !== JSON.stringify(initialQuota)) changes.quota = toQuota(quota);
     if (Object.keys(changes).length === 0) return;
     if (changes.retention !== undefined) await confirmRetention(subject, changes.retention, signal);
     await subject.update(changes, signal);
     await app.directory.refresh("linearizable");
   });
   dialog.className = "settings";
+  subject.usage?.then(
+    (found) => {
+      usage = found;
+      dialog.redraw();
+    },
+    // The dialog works without the usage, which only managers may read.
+    () => {},
+  );
 }
 
 /**

@@ -248,9 +248,15 @@ test("channels and servers are renamed, trimmed and deleted, here and elsewhere"
     await see(page, "No channels yet");
 
     await click(page, "Server settings");
+    await see(dialog, "Stores 0 B: 0 messages in 0 channels.");
+    await dialog.getByText("Quota", { exact: true }).click();
+    await dialog.getByLabel("Storage in MiB").fill("1.5");
+    await inspect(page, "quota", [PHONE]);
+    await page.setViewportSize(DESKTOP);
     await dialog.getByLabel("Name").fill("Old team");
     await page.keyboard.press("Enter");
     await see(page.getByRole("navigation"), "Old team");
+    assert.deepEqual((await cluster.request(server)).quota, { stored_bytes: 1_572_864 });
     await click(page, "Server settings");
     await click(dialog, "Delete server…");
     await click(dialog, "Delete");

@@ -38,6 +38,7 @@ export function formDialog({ title, verb, body, aside = nothing, tone = "primary
   const dialog = createDialog(title);
   const closing = new AbortController();
   let isBusy = false;
+  let shownError = "";
 
   /** @param {FormData} fields */
   async function submit(fields) {
@@ -55,6 +56,7 @@ export function formDialog({ title, verb, body, aside = nothing, tone = "primary
 
   /** @param {string} error */
   function draw(error) {
+    shownError = error;
     const form = html`
       <form class="stack" @submit=${submitted(submit)} @input=${() => draw("")}>
         <h2>${title}</h2>
@@ -72,7 +74,7 @@ export function formDialog({ title, verb, body, aside = nothing, tone = "primary
   draw("");
   dialog.addEventListener("close", () => closing.abort());
   dialog.showModal();
-  return dialog;
+  return Object.assign(dialog, { redraw: () => draw(shownError) });
 }
 
 /**

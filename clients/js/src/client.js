@@ -12,7 +12,7 @@ import { abortable } from "./retry.js";
 import { Tokens } from "./tokens.js";
 
 /** @import { CallOptions, ChannelInfo, ChannelOptions, ConnectionState, Options } from "./types.js" */
-/** @import { Retention, RetentionPreview } from "./types.js" */
+/** @import { Quota, Retention, RetentionPreview, Usage } from "./types.js" */
 /** @import { Member, NewChannelOptions, PageOptions, RequestOptions, ServerInfo, SettingsChange } from "./types.js" */
 
 /** @typedef {{channel: Channel, link: import("./channel.js").ChannelLink, holders: number}} OpenChannel */
@@ -294,12 +294,25 @@ export class Accord extends Emitter {
 
   /**
    * @param {string} server
-   * @param {SettingsChange} change
+   * @param {SettingsChange & {quota?: Quota | null}} change A new quota needs `manage` in the whole cluster.
    * @param {CallOptions} [options]
    * @returns {Promise<ServerInfo>}
    */
   async updateServer(server, change, options) {
-    return this.#call(serverPath(server), hasId, { ...options, method: "PATCH", body: change });
+    const info = await this.#call(serverPath(server), hasId, { ...options, method: "PATCH", body: change });
+    // An earlier version ignores the quota.
+    if (!info.quota && Object.values(change.quota ?? {}).some(Number.isInteger)) throw unsupported();
+    return info;
+  }
+
+  /**
+   * Returns the approximate size of a server.
+   * @param {string} server
+   * @param {Pick<RequestOptions, "signal">} [options]
+   * @returns {Promise<Usage>}
+   */
+  async getUsage(server, options) {
+    return this.#call(`${serverPath(server)}/usage`, (it) => it?.channels >= 0, options);
   }
 
   /**

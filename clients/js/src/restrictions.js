@@ -4,7 +4,7 @@ import { checkArgument } from "./error.js";
 
 const RESTRICTIONS =
   `allow deliver_at deliverAt dry_run dryRun era follows if if_match ifMatch members private
-  retention`.split(/\s+/);
+  quota retention`.split(/\s+/);
 
 /**
  * @param {any} options

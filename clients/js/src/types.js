@@ -217,6 +217,8 @@
 /** @typedef {{limit?: number, cursor?: string, signal?: AbortSignal}} PageOptions `limit` is 1,000 at most. */
 /** @typedef {{max_age_ms?: number, max_messages?: number}} Retention */
 /** @typedef {{messages_removed: number, channels_affected: number}} RetentionPreview */
+/** @typedef {{stored_bytes?: number, channels?: number, write_bytes_per_second?: number}} Quota */
+/** @typedef {{stored_bytes: number, channels: number, messages: number}} Usage */
 
 /**
  * @typedef {object} SettingsChange An absent field is kept, and `null` removes one.
@@ -226,10 +228,12 @@
  * @property {Retention | null} [retention] A channel without its own inherits the server's; `{}` keeps all.
  */
 
-/** @typedef {{id: string, name: string, topic?: string, data?: Data, retention?: Retention}} ServerInfo */
 /**
- * @typedef {ServerInfo & DirectFields & {server_id: string, private?: boolean, effective_retention?: Retention}}
- *   ChannelInfo
+ * @typedef {{id: string, name: string, topic?: string, data?: Data, retention?: Retention, quota?: Quota}} ServerInfo
+ */
+/**
+ * @typedef {Omit<ServerInfo, "quota"> & DirectFields
+ *   & {server_id: string, private?: boolean, effective_retention?: Retention}} ChannelInfo
  */
 /**
  * @typedef {Pick<Message, "id" | "username" | "message" | "reply_to" | "data" | "thread">

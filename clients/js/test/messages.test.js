@@ -206,6 +206,20 @@ describe("messages that change", () => {
     await assert.rejects(a.get(1), { status: 410, oldest: 4 });
   });
 
+  it("are rejected without a retry while the server is full", async (t) => {
+    const manager = admin(t);
+    const server = (await manager.createServer("Sample quota")).id;
+    const channel = manager.channel(server, (await manager.createChannel(server, "full")).id);
+    await channel.send("first");
+    const quota = { stored_bytes: 1 };
+    assert.deepEqual((await manager.updateServer(server, { quota })).quota, quota);
+    for (const write of [() => channel.send("second"), () => channel.react(1, "up")]) {
+      await assert.rejects(write, { status: 413, problem: "/problems/quota-exceeded" });
+    }
+    assert.equal((await manager.getUsage(server)).messages, 1);
+    assert.equal((await manager.updateServer(server, { quota: null })).quota, undefined);
+  });
+
   it("stay in their thread when a previewed retention removes its root", async (t) => {
     const [a, b, { server, id }] = await pair(t);
     await a.send("root");

@@ -102,7 +102,12 @@ impl Error {
 
     /// Returns whether the request was refused because of its content.
     pub fn is_bad_input(&self) -> bool {
-        matches!(self, Error::Input(_)) || matches!(self.status(), Some(400 | 413 | 422))
+        matches!(self, Error::Input(_))
+            || matches!(self.status(), Some(400 | 413 | 422)) && !self.is_over_quota()
+    }
+
+    fn is_over_quota(&self) -> bool {
+        matches!(self, Error::Rejected(problem) if problem.kind == "/problems/quota-exceeded")
     }
 
     /// Returns whether a retry may succeed, later or on another node.
@@ -132,6 +137,7 @@ impl Error {
             Error::NotFound(_) => 5,
             Error::Degraded => 6,
             Error::Rejected(problem) if problem.kind == "/problems/version-mismatch" => 7,
+            Error::Rejected(_) if self.is_over_quota() => 1,
             Error::Rejected(problem) => match problem.status {
                 400 | 413 | 422 => 2,
                 408 | 429 | 500.. => 3,

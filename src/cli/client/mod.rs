@@ -18,6 +18,7 @@ mod message;
 mod nodes;
 mod output;
 mod progress;
+mod quota;
 mod search;
 mod send;
 mod settings;
@@ -52,6 +53,8 @@ pub enum Command {
     Channels(Arguments<directory::ChannelsOptions>),
     /// Show or change the name, topic, data and retention of a server or a channel.
     Settings(Arguments<settings::Options>),
+    /// Show a server's usage and quota, or change the quota.
+    Quota(Arguments<quota::Options>),
     /// Print a channel's last messages, and then follow new messages and changes.
     ///
     /// If a node fails, the command continues on another without a gap.
@@ -111,6 +114,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::Servers(arguments) => arguments.execute(directory::servers),
         Command::Channels(arguments) => arguments.execute(directory::channels),
         Command::Settings(arguments) => arguments.execute(settings::run),
+        Command::Quota(arguments) => arguments.execute(quota::run),
         Command::Tail(arguments) => arguments.execute(tail::run),
         Command::Send(arguments) => arguments.execute(send::run),
         Command::Edit(arguments) => arguments.execute(change::edit),

@@ -11,6 +11,7 @@ mod origins;
 mod outbound;
 mod private;
 mod provider;
+mod quotas;
 mod relays;
 mod restrictions;
 mod rights;

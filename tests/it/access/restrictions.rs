@@ -31,7 +31,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("POST /api/dev/nodes/{node}/kill", "{}", "~username"),
     ("POST /api/dev/nodes/{node}/start", "{}", "~username"),
     ("POST /api/servers", r#"{"name":"new"}"#, "~username"),
-    ("PATCH S", r#"{"name":"new"}"#, "retention ?dry_run ~username"),
+    ("PATCH S", r#"{"name":"new"}"#, "retention quota ?dry_run ~username"),
     ("DELETE S", "{}", "~username"),
     ("POST S/channels", r#"{"name":"new"}"#, "private members"),
     ("POST S/direct", r#"{"users":["bea"]}"#, "users ~private ~direct"),
@@ -89,6 +89,7 @@ fn restrictions() -> serde_json::Map<String, Value> {
         "deliver_at": (now() + 3_600) * 1_000, "follows": "unknown", "if": {"a": "9.9"}, "era": "another",
         "dry_run": true, "dry-run": true, "if_match": 99, "ifMatch": 99, "server": NOBODY, "channel": NOBODY,
         "dryRun": true, "deliverAt": 7, "deliver-at": 7, "maxAgeMs": 7, "maxMessages": 7,
+        "quota": {"channels": 7_000}, "stored_bytes": 7, "write_bytes_per_second": 7,
         "If-Match": "\"99\"", "If-None-Match": "*", "If-Unmodified-Since": "Sat, 01 Jan 2000 00:00:00 GMT",
         "Accord-Era": "another",
     });

@@ -24,6 +24,7 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         _ if ["/api", "/livez", "/readyz"].contains(&path) => return None,
         "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
+        "GET" if path.ends_with("/usage") => "manage",
         "GET" => "read",
         _ if has("/members/") || path.ends_with("/read") => "read",
         _ if path.ends_with("/direct") => "write",

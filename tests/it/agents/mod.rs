@@ -16,10 +16,10 @@ use tokio::net::TcpSocket;
 use crate::support::{SOON, options, started};
 
 /// The built-in agent as the shipped configuration has it.
-const BUILTIN: &str = "\n[[agent]]\nname = \"accord\"\nkind = \"builtin\"\n";
+pub const BUILTIN: &str = "\n[[agent]]\nname = \"accord\"\nkind = \"builtin\"\n";
 
 /// A cluster of three that knows these agents.
-async fn cluster(agents: &str) -> Cluster {
+pub async fn cluster(agents: &str) -> Cluster {
     started(ClusterOptions {
         extra: agents.to_owned(),
         ..options(3)

@@ -121,6 +121,26 @@ fn format_5_opens_whole() {
 }
 
 #[test]
+fn the_data_of_level_10_has_a_usage_after_the_upgrade() {
+    run(120, async {
+        let cluster = start_nodes_from(1, LEVEL_10).await;
+        let api = cluster.api(1);
+        let server = format!("/api/servers/{}", api.servers().await.unwrap()[0].id);
+        let usage = format!("{server}/usage");
+        assert_problem(&api.get(&usage).await.unwrap(), 501);
+        let upgraded = api.send("POST", "/api/cluster/upgrade", &[], "").await;
+        assert_eq!(upgraded.unwrap().status, 200);
+        let found = wait_until("the usage", SOON, || async {
+            let found: Value = api.get(&usage).await.unwrap().json().unwrap();
+            let is_whole = found["channels"] == 3 && found["messages"] == 9;
+            is_whole.then(|| found.clone()).ok_or(found.to_string())
+        });
+        let stored_bytes = found.await.unwrap()["stored_bytes"].as_u64().unwrap();
+        assert!(stored_bytes > 9 * 32, "{stored_bytes}");
+    });
+}
+
+#[test]
 fn the_nodes_of_level_5_change_only_after_the_upgrade() {
     run(120, async {
         let cluster = start_from(LEVEL_5).await;

@@ -2,6 +2,7 @@
 
 mod deletion;
 mod preview;
+mod quotas;
 mod retention;
 mod settings;
 

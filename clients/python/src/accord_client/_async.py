@@ -16,7 +16,7 @@ from ._core import Core
 from ._errors import AccordError, NotFoundError
 from ._http import Http, parse_json
 from ._json import Json, without_ellipsis
-from ._models import ChannelInfo, Membership, Retention, ServerInfo
+from ._models import ChannelInfo, Membership, Quota, Retention, ServerInfo, Usage
 from ._my_channels import AsyncMyChannels
 from ._retry import Nodes
 from ._tokens import Token
@@ -179,12 +179,22 @@ class AsyncAccord:
         topic: str | EllipsisType | None = ...,
         data: Json | EllipsisType | None = ...,
         retention: Retention | EllipsisType | None = ...,
+        quota: Quota | EllipsisType | None = ...,
     ) -> ServerInfo:
-        """Replaces the given settings. None clears one."""
+        """Replaces the given settings. None clears one. `quota` needs `manage` in the cluster."""
         path = await self._server_path(server)
-        return ServerInfo.from_json(
-            await self._update(path, retention, name=name, topic=topic, data=data)
+        limits = quota.to_json() if isinstance(quota, Quota) else quota
+        updated = await self._update(
+            path, retention, name=name, topic=topic, data=data, quota=limits
         )
+        if isinstance(limits, dict) and limits and "quota" not in updated:
+            raise AccordError("the node is too old for a quota, and has ignored it", 501)
+        return ServerInfo.from_json(updated)
+
+    async def get_usage(self, server: str) -> Usage:
+        """Reads the approximate size of a server."""
+        response = await self._http.get(f"{await self._server_path(server)}/usage")
+        return Usage.from_json(parse_json(response))
 
     async def update_channel(
         self,

@@ -83,6 +83,10 @@ class EraChangedError(GoneError):
     era: str | None = None
 
 
+class QuotaExceededError(AccordError):
+    """The server has reached its quota of bytes or channels. Nothing was written."""
+
+
 class ClosedError(AccordError):
     """The client or the subscription was closed."""
 
@@ -169,6 +173,8 @@ def _from_status(status: int, detail: str, problem: str | None = None) -> Accord
         return AccordError(detail, status, problem)
     if problem == VERSION_MISMATCH:
         return VersionMismatchError(detail, status, problem)
+    if problem == "/problems/quota-exceeded":
+        return QuotaExceededError(detail, status, problem)
     if problem == ERA_CHANGED:
         return EraChangedError(detail, status, problem)
     return _BY_STATUS.get(status, AccordError)(detail, status, problem)

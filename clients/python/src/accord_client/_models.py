@@ -1,7 +1,7 @@
 """What the cluster sends, as immutable values."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Literal, Self, TypeAlias
 
@@ -22,11 +22,34 @@ class Retention(Model):
 
 
 @dataclass(frozen=True, slots=True)
+class Quota(Model):
+    """The limits of a server. `Quota()` limits nothing."""
+
+    stored_bytes: int | None = None
+    channels: int | None = None
+    write_bytes_per_second: int | None = None
+
+    def to_json(self) -> Json:
+        return without_none(**asdict(self))
+
+
+@dataclass(frozen=True, slots=True)
+class Usage(Model):
+    """The approximate size of a server."""
+
+    stored_bytes: int
+    channels: int
+    messages: int
+
+
+@dataclass(frozen=True, slots=True)
 class _Info(Model):
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:
         if name in ("users", "allow"):
             return tuple(value)
+        if name == "quota":
+            return Quota.from_json(value)
         return Retention.from_json(value) if name.endswith("retention") else value
 
 
@@ -37,6 +60,7 @@ class ServerInfo(_Info):
     topic: str | None = None
     data: Json | None = field(default=None, hash=False)
     retention: Retention | None = None
+    quota: Quota | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from typing import Any, Self
 from ._async import TIMEOUT_S_DEFAULT, AsyncAccord
 from ._json import Json
 from ._loop import LoopThread
-from ._models import ChannelInfo, Membership, Retention, ServerInfo
+from ._models import ChannelInfo, Membership, Quota, Retention, ServerInfo, Usage
 from ._sync_channel import Channel
 from ._sync_handles import MyChannels
 from ._tokens import Token
@@ -137,13 +137,18 @@ class Accord:
         topic: str | EllipsisType | None = ...,
         data: Json | EllipsisType | None = ...,
         retention: Retention | EllipsisType | None = ...,
+        quota: Quota | EllipsisType | None = ...,
     ) -> ServerInfo:
-        """Replaces the given settings. None clears one."""
+        """Replaces the given settings. None clears one. `quota` needs `manage` in the cluster."""
         return self._loop.run(
             self._client.update_server(
-                server, name=name, topic=topic, data=data, retention=retention
+                server, name=name, topic=topic, data=data, retention=retention, quota=quota
             )
         )
+
+    def get_usage(self, server: str) -> Usage:
+        """Reads the approximate size of a server."""
+        return self._loop.run(self._client.get_usage(server))
 
     def update_channel(
         self,

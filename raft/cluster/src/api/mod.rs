@@ -7,6 +7,7 @@ mod cluster;
 pub(crate) mod format;
 mod history;
 pub(crate) mod memory;
+mod usage;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ use crate::api::memory::Memory;
 pub use agenda::*;
 pub use cluster::*;
 pub use history::*;
+pub use usage::*;
 
 pub use accord_machine::directory::Channel;
 pub use accord_machine::directory::Server;
@@ -252,6 +254,9 @@ pub enum WriteError {
     /// Not written: the operation needs a feature level that the cluster has not reached.
     #[error("this needs feature level {needed}; nothing was written")]
     LevelTooLow { needed: u32 },
+    /// Not written: the server's quota refuses it.
+    #[error("{0}; nothing was written")]
+    Quota(QuotaExceeded),
 }
 
 /// The error of an operation whose rejection type is `R`.

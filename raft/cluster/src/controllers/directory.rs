@@ -30,6 +30,7 @@ pub(crate) struct Revisions {
     pub(crate) bans: u64,
     pub(crate) deletions: u64,
     pub(crate) placements: u64,
+    pub(crate) quotas: u64,
     pub(crate) roster: u64,
     pub(crate) level: u64,
 }
@@ -40,6 +41,7 @@ impl Revisions {
             bans: directory::ban_copies::revision(rows)?,
             deletions: deletion::count(rows)?,
             placements: moves::revision(rows)?,
+            quotas: directory::quotas::revision(rows)?,
             roster: roster::of(rows)?.map_or(0, |roster| roster.revision),
             level: directory::level(rows)?.into(),
         })

@@ -22,6 +22,7 @@ pub(crate) mod repairs;
 pub(crate) mod retention;
 pub(crate) mod roster;
 pub(crate) mod runner;
+pub(crate) mod usage;
 pub(crate) mod vitals;
 pub(crate) mod voters;
 pub(crate) mod witness;

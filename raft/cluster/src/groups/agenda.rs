@@ -60,6 +60,10 @@ pub(crate) fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult,
                 channel::find_stored_response(&replica.rows, *keyed).map_err(storage_error)?;
             Ok(QueryResult::Recalled(answer))
         }
+        AgendaQuery::IsKnown(repeat) => {
+            let is_known = repeat.is_known(&replica.rows).map_err(storage_error)?;
+            Ok(QueryResult::IsKnown(is_known))
+        }
     }
 }
 

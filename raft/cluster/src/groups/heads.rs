@@ -138,7 +138,7 @@ async fn read_stored(groups: &Arc<Groups>, mut ids: Vec<u64>) -> Result<Heads, R
 
 /// Wakes those of these channels whose logs have unapplied entries, and waits briefly until they have caught up.
 /// It checks each channel once per process, unless the channel fails to catch up.
-async fn apply_leftovers(groups: &Arc<Groups>, ids: &[u64]) -> Result<(), ReadError> {
+pub(crate) async fn apply_leftovers(groups: &Arc<Groups>, ids: &[u64]) -> Result<(), ReadError> {
     let next_group = directory::next_group(&groups.ctx.directory_rows()).map_err(storage_error)?;
     let unchecked: Vec<u64> = {
         let checked = lock(&groups.checked_heads);

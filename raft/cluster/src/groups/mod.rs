@@ -69,6 +69,8 @@ pub(crate) struct Groups {
     pub(crate) deletions_stopped: watch::Sender<u64>,
     /// The groups that opened since the retention task last took this set. It does so every second.
     recently_opened: Mutex<BTreeSet<GroupId>>,
+    /// The same for the usage meter, or `None` while it meters no server.
+    opened_for_usage: Mutex<Option<BTreeSet<GroupId>>>,
     /// The groups whose replicas this process has released, and that it has not read linearizably since.
     released: Mutex<GroupSet>,
     /// The groups whose stored heads this process has checked for entries that a crash left unapplied.
@@ -117,6 +119,7 @@ impl Groups {
             elections: Elections::new(ctx, timers),
             deletions_stopped: watch::Sender::new(deletions),
             recently_opened: Mutex::default(),
+            opened_for_usage: Mutex::default(),
             released: Mutex::default(),
             checked_heads: Mutex::default(),
             lane_resources: LaneResources::new(&options.memory, sequences),
@@ -190,6 +193,12 @@ impl Groups {
         std::mem::take(&mut lock(&self.recently_opened))
     }
 
+    /// Returns the groups that opened since the last call. `collects` says whether the next call needs them.
+    pub(crate) fn take_opened_for_usage(&self, collects: bool) -> BTreeSet<GroupId> {
+        let next = collects.then(BTreeSet::new);
+        std::mem::replace(&mut *lock(&self.opened_for_usage), next).unwrap_or_default()
+    }
+
     fn record_released(&self, id: GroupId) {
         lock(&self.released).insert(id);
     }
@@ -233,6 +242,9 @@ impl Host for Groups {
 
     fn opened(&self, group: &GroupHandle, replica: &Arc<Replica>) {
         lock(&self.recently_opened).insert(group.id);
+        if let Some(opened) = &mut *lock(&self.opened_for_usage) {
+            opened.insert(group.id);
+        }
         self.elections.opened(group, replica);
         holding::allow_elections_once_admitted(group, replica);
     }

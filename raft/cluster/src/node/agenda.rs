@@ -490,7 +490,7 @@ impl Node {
     }
 
     /// Reads the agenda from the local replica, or else from a remote one.
-    async fn agenda(
+    pub(super) async fn agenda(
         &self,
         channel: &Arc<Channel>,
         consistency: Consistency,

@@ -23,6 +23,7 @@ use crate::controllers::one_way;
 use crate::controllers::repairs;
 use crate::controllers::retention;
 use crate::controllers::roster;
+use crate::controllers::usage;
 use crate::controllers::vitals;
 use crate::controllers::voters;
 use crate::controllers::witness;
@@ -62,6 +63,8 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     runner.spawn_when(erasure::exchange::SendReports::start(erasure.clone()));
     runner.spawn_when(erasure::floors::RaiseFloors::start(erasure.clone()));
     runner.spawn_when(erasure::floors::Reclaim::start(erasure.clone()));
+    runner.spawn_when(usage::meter::Meter::start(services.usage.clone()));
+    runner.spawn_when(usage::exchange::Exchange::start(services.usage.clone(), directory.clone()));
 
     // The nodes, and the placement of replicas.
     runner.spawn_when(roster::FollowRoster::start(directory.clone()));

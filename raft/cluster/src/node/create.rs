@@ -71,6 +71,7 @@ impl Node {
             server: server.into_bytes(),
             name: name.as_str(),
         };
+        let _turn = self.admit_channel(&operation).await?;
         let place = || self.place_channel(operation.clone());
         let channel = self.once_nodes_are_known(place, |rejection| match rejection {
             CreateChannelRejection::NoSuchServer => Some(CreateRejection::NoSuchServer),
@@ -100,6 +101,7 @@ impl Node {
             visibility: new.visibility,
             members: new.members,
         };
+        let _turn = self.admit_channel(&operation.channel).await?;
         let directory = self.groups().directory();
         let place = || self.execute_in(&directory, &operation);
         let channel = self.once_nodes_are_known(place, |rejection| match rejection {

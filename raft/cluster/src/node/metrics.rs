@@ -211,6 +211,19 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         true,
         services.groups.refused_writes(),
     );
+    let [by_size, by_rate] = services.usage.refusals();
+    put(
+        "writes_over_quota_total",
+        "Writes that were rejected because their server had reached its quota of bytes or channels.",
+        true,
+        by_size,
+    );
+    put(
+        "writes_over_quota_rate_total",
+        "Writes that were rejected because their server exceeded its quota of bytes per second.",
+        true,
+        by_rate,
+    );
     let erasure = services.erasure.status(ctx.node());
     put(
         "erasures_pending",

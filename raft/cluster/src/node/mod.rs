@@ -25,6 +25,7 @@ mod start;
 pub(crate) mod state;
 mod state_hash;
 mod status;
+mod usage;
 pub(crate) mod write;
 
 use std::sync::Arc;

@@ -26,6 +26,7 @@ use crate::controllers::moves;
 use crate::controllers::recovery::news;
 use crate::controllers::repairs;
 use crate::controllers::retention::preview;
+use crate::controllers::usage;
 use crate::controllers::vitals::monitor;
 use crate::groups::disk_space;
 use crate::groups::group;
@@ -87,6 +88,8 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(preview::CountExpired, preview::serve)
         .task(survivors::wire::ChooseCopy, survivors::choice::Choices::serve)
         .blocking(survivors::wire::OfferCopy, survivors::old_stores::OldStores::serve)
+        .task(usage::survey::ReadUsage, usage::survey::serve)
+        .inline(usage::exchange::ReportUsage, usage::exchange::serve)
 }
 
 /// The service that the transport calls for requests and link events.

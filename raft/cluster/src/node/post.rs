@@ -65,6 +65,9 @@ impl Future for PendingPost {
                 Stage::Confirming(confirming) => return confirming.poll_unpin(context),
                 Stage::Waiting(pending, keyed) => {
                     let position = Position::from(ready!(pending.poll_unpin(context))?);
+                    if position.repeated {
+                        pending.refund();
+                    }
                     match keyed.take_if(|_| position.repeated) {
                         Some(keyed) => self.0 = Stage::Confirming(keyed.confirm(position).boxed()),
                         None => return Poll::Ready(Ok(position)),

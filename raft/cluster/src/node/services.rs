@@ -12,6 +12,7 @@ use crate::controllers::erasure::Erasure;
 use crate::controllers::hibernation::Hibernation;
 use crate::controllers::moves::Moves;
 use crate::controllers::runner::Runner;
+use crate::controllers::usage::Usage;
 use crate::groups::Groups;
 use crate::groups::group::sequence::Sequences;
 use crate::groups::recovery::survivors::choice::Choices;
@@ -31,6 +32,7 @@ pub(crate) struct Services {
     pub(crate) erasure: Arc<Erasure>,
     pub(crate) moves: Arc<Moves>,
     pub(crate) backup: Arc<Holder>,
+    pub(crate) usage: Arc<Usage>,
     pub(crate) choices: Arc<Choices>,
     pub(crate) old_stores: Arc<OldStores>,
 }
@@ -51,6 +53,7 @@ impl Services {
             erasure: Erasure::new(&groups, &recovery, &witness),
             moves: Moves::new(&groups),
             backup: Holder::new(&groups, &recovery),
+            usage: Usage::new(&groups),
             choices: Arc::new(Choices::new(&witness)),
             old_stores: OldStores::new(&witness, &recovery),
             ctx,
@@ -73,7 +76,7 @@ macro_rules! provide {
 }
 
 provide!(ctx: Context, witness: Witness, groups: Groups, hibernation: Hibernation, erasure: Erasure);
-provide!(moves: Moves, backup: Holder, choices: Choices, old_stores: OldStores);
+provide!(moves: Moves, backup: Holder, choices: Choices, old_stores: OldStores, usage: Usage);
 
 impl Provides<Services> for Services {
     fn component(self: &Arc<Self>) -> &Arc<Services> {

@@ -16,7 +16,8 @@ use tokio::sync::oneshot;
 
 use super::Node;
 use super::lost_results::Recovery;
-use crate::api::{Channel, Consistency, ExecuteError, ExecuteResult, WriteError};
+use crate::api::{Channel, Consistency, ExecuteError, ExecuteResult, QuotaExceeded, WriteError};
+use crate::controllers::usage::Charge;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::outbox::CommandOutcome;
 
@@ -24,6 +25,8 @@ use crate::groups::group::outbox::CommandOutcome;
 /// if this is dropped.
 pub struct Pending<T, R> {
     submission: Submission,
+    /// `None` unless the server has a size quota.
+    charge: Option<Box<Charge>>,
     /// [`decode`] for the operation, whose type may borrow from the caller.
     decode: fn(Outcome) -> Result<T, ExecuteError<R>>,
 }
@@ -35,7 +38,7 @@ type Outcome = Result<CommandOutcome, WriteError>;
 enum Submission {
     Refused(WriteError),
     Waiting(oneshot::Receiver<CommandOutcome>, Option<Recovery>),
-    Recovering(BoxFuture<'static, CommandOutcome>),
+    Recovering(BoxFuture<'static, Outcome>),
 }
 
 /// The treatment of a command under overload.
@@ -55,10 +58,7 @@ impl Node {
         channel: &Arc<Channel>,
         operation: &O,
     ) -> Pending<O::Output, O::Rejection> {
-        Pending {
-            submission: self.submit_to(&self.group(channel), operation, Overload::Refuse),
-            decode: decode::<O>,
-        }
+        self.submit_to(&self.group(channel), operation, Overload::Refuse)
     }
 
     /// Like [`Node::submit`], for a rare operation that should succeed under overload. It first confirms the feature
@@ -84,8 +84,7 @@ impl Node {
         let group = group.clone();
         Box::pin(async move {
             self.require_level(O::LEVEL).await?;
-            let outcome = self.submit_to(&group, operation, Overload::Wait).await;
-            decode::<O>(outcome)
+            self.submit_to(&group, operation, Overload::Wait).await
         })
     }
 
@@ -94,11 +93,23 @@ impl Node {
         group: &GroupHandle,
         operation: &O,
         overload: Overload,
-    ) -> Submission {
-        let recovery = Recovery::new(self, group);
-        match self.enqueue(group, operation, overload) {
-            Ok(outcome) => Submission::Waiting(outcome, Some(recovery)),
-            Err(error) => Submission::Refused(error),
+    ) -> Pending<O::Output, O::Rejection> {
+        let (recovery, mut charge) = (Recovery::new(self, group), None);
+        let queued = self.enqueue(group, operation, overload, &mut charge);
+        let submission = match (queued, group.record()) {
+            (Ok(outcome), _) => Submission::Waiting(outcome, Some(recovery)),
+            (Err(WriteError::Quota(full @ QuotaExceeded::StoredBytes(_))), Some(channel)) => {
+                let (node, channel) = (self.clone(), Arc::clone(channel));
+                let repeat = node.submit_if_repeat(channel, operation.to_command(), full);
+                Submission::Recovering(repeat.boxed())
+            }
+            (Err(WriteError::Quota(exceeded)), _) => Submission::Refused(self.refuse(exceeded)),
+            (Err(error), _) => Submission::Refused(error),
+        };
+        Pending {
+            submission,
+            charge,
+            decode: decode::<O>,
         }
     }
 
@@ -107,6 +118,7 @@ impl Node {
         group: &GroupHandle,
         operation: &O,
         overload: Overload,
+        charge: &mut Option<Box<Charge>>,
     ) -> Result<oneshot::Receiver<CommandOutcome>, WriteError> {
         self.check_level(O::LEVEL)?;
         if !O::RUNS_WHILE_DRAINING {
@@ -116,6 +128,10 @@ impl Node {
         group.admit_command(&command)?;
         if overload == Overload::Refuse && self.groups().is_opening_overloaded(group) {
             return Err(WriteError::Busy);
+        }
+        if let Some(channel) = group.record() {
+            let admitted = self.services().usage.admit(&channel.server, &command);
+            *charge = admitted.map_err(WriteError::Quota)?;
         }
         group.wake();
         let outcome = match overload {
@@ -161,11 +177,25 @@ impl Node {
     }
 }
 
+impl<T, R> Pending<T, R> {
+    /// Tells the server's quota that the operation has stored nothing.
+    pub(super) fn refund(&mut self) {
+        if let Some(charge) = self.charge.take() {
+            charge.refund();
+        }
+    }
+}
+
 impl<T, R> Future for Pending<T, R> {
     type Output = Result<T, ExecuteError<R>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.submission.poll_unpin(context).map(self.decode)
+        let outcome = ready!(self.submission.poll_unpin(context));
+        let result = (self.decode)(outcome);
+        if result.is_err() {
+            self.refund();
+        }
+        Poll::Ready(result)
     }
 }
 
@@ -176,9 +206,7 @@ impl Future for Submission {
         loop {
             let (outcome, recovery) = match &mut *self {
                 Submission::Refused(error) => return Poll::Ready(Err(error.clone())),
-                Submission::Recovering(recovering) => {
-                    return recovering.poll_unpin(context).map(Ok);
-                }
+                Submission::Recovering(recovering) => return recovering.poll_unpin(context),
                 Submission::Waiting(outcome, recovery) => {
                     (ready!(outcome.poll_unpin(context)), recovery.take())
                 }
@@ -186,7 +214,7 @@ impl Future for Submission {
             // A lane answers all its commands before it exits. A dropped sender means an unknown outcome.
             match (outcome.unwrap_or(CommandOutcome::Unknown), recovery) {
                 (CommandOutcome::Repeated(command), Some(recovery)) => {
-                    *self = Submission::Recovering(recovery.run(command).boxed());
+                    *self = Submission::Recovering(recovery.run(command).map(Ok).boxed());
                 }
                 (outcome, _) => return Poll::Ready(Ok(outcome)),
             }

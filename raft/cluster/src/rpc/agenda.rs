@@ -2,6 +2,7 @@
 
 use accord_machine::Response;
 use accord_machine::channel::KeyedRequest;
+use accord_machine::channel::Repeat;
 use accord_machine::decode_responses;
 use accord_machine::directory::FIRST_LEVEL;
 use accord_machine::encode_responses;
@@ -28,7 +29,8 @@ use crate::rpc::messages::WireError;
 
 /// The decoding limit for a response: one page, plus a generous allowance for names.
 const RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
-const REQUEST_BYTES_MAX: usize = 1_024;
+/// The decoding limit for a request, which can hold a user name and an idempotency key.
+const REQUEST_BYTES_MAX: usize = 8 * 1_024;
 
 /// Reads a channel's jobs or scheduled messages.
 pub(crate) struct ReadAgenda;
@@ -82,6 +84,8 @@ pub(crate) enum AgendaQuery {
     Recall {
         keyed: KeyedRequest,
     },
+    /// Checks whether a command repeats an earlier one. It needs feature level 11.
+    IsKnown(Repeat),
 }
 
 /// The wire form of [`JobKind`].
@@ -101,6 +105,7 @@ pub(crate) enum QueryResult {
     Jobs(Page<Job>),
     Scheduled(Vec<Scheduled>, Option<ScheduledCursor>),
     Recalled(Option<Response>),
+    IsKnown(bool),
 }
 
 #[derive(Encode, Decode)]
@@ -123,6 +128,7 @@ enum AgendaResponse {
         messages: Vec<(WireScheduled, Option<String>, Option<u64>)>,
         next: Option<(u64, [u8; 16])>,
     },
+    IsKnown(bool),
 }
 
 #[derive(Encode, Decode)]
@@ -187,6 +193,7 @@ fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
         Ok(QueryResult::Recalled(outcome)) => AgendaResponse::Recalled {
             responses: encode_responses(outcome.as_slice()).into(),
         },
+        Ok(QueryResult::IsKnown(is_known)) => AgendaResponse::IsKnown(is_known),
         Err(error) => AgendaResponse::Error(error.into()),
     };
     codec::encode(&answer).into()
@@ -216,6 +223,7 @@ fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
             let responses = decode_responses(&responses).map_err(|_| ReadError::NoLeader)?;
             Ok(QueryResult::Recalled(responses.into_iter().next()))
         }
+        AgendaResponse::IsKnown(is_known) => Ok(QueryResult::IsKnown(is_known)),
         AgendaResponse::Error(error) => Err(error.into()),
     }
 }

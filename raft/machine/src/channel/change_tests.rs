@@ -878,3 +878,91 @@ proptest! {
         prop_assert_eq!(replayed(&history), replayed(&channel.history()));
     }
 }
+
+/// Updates a tally in steps of this budget, through its stored form, and returns its size.
+fn measure(tally: &mut Tally, channel: &Channel, step_bytes: u64) -> Size {
+    while !tally
+        .update(&channel.history(), &mut { step_bytes })
+        .unwrap()
+    {
+        *tally = Tally::decode(&tally.encode(""), "").unwrap();
+    }
+    tally.size()
+}
+
+#[test]
+fn a_tally_reads_only_new_messages_and_the_neighbors_of_changed_ones() {
+    let (mut channel, mut tally) = (Channel::new(), Tally::default());
+    channel.apply(&vec![post("ada", "hello", None, plain()); 300]);
+    let mut cost = |channel: &Channel| {
+        let mut left = u64::MAX;
+        assert!(tally.update(&channel.history(), &mut left).unwrap());
+        (u64::MAX - left, tally.size().bytes, tally.size().messages)
+    };
+    let (first, bytes, _) = cost(&channel);
+    assert_eq!(bytes, 300 * 40);
+    assert_eq!(cost(&channel), (0, bytes, 300));
+    channel.post("hello", plain()).unwrap();
+    assert_eq!(cost(&channel), (first / 300, bytes + 40, 301));
+    channel.change(delete(301, None)).unwrap();
+    let (after_deletion, remaining, messages) = cost(&channel);
+    assert!(after_deletion < first / 20);
+    assert_eq!((remaining, messages), (bytes, 300));
+}
+
+#[test]
+fn only_a_command_that_stores_text_has_a_demand_and_only_its_repeat_is_known() {
+    let mut channel = Channel::new();
+    channel.post("", streaming()).unwrap();
+    let stores = [
+        (post("ada", "hello", Some("k"), plain()), 40),
+        (checked(edit(2, "ada", "bye", Some("k"))), 6),
+        (checked(append(1, 0, "more", false)), 4),
+    ];
+    for (command, bytes) in stores {
+        assert_eq!(command.demand().unwrap().written_bytes, bytes);
+        let repeat = command.repeat().unwrap();
+        assert!(!repeat.is_known(channel.replicas.rows()).unwrap());
+        channel.apply(&[command]);
+        assert!(repeat.is_known(channel.replicas.rows()).unwrap());
+    }
+    for command in [
+        delete(1, None),
+        react(1, "ada", "a", false),
+        append(1, 1, "", true),
+    ] {
+        assert_eq!(command.demand(), None);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(128))]
+
+    /// The tally is often interrupted, and the channel changes in between.
+    #[test]
+    fn a_tally_ends_with_the_size_of_the_current_messages(
+        batches in prop::collection::vec((prop::collection::vec(step(), 1..4), 0..4_u64), 1..60),
+    ) {
+        let texts = ["a".to_owned(), "b c".to_owned(), "é".repeat(600)];
+        let (mut channel, mut tally) = (Channel::new(), Tally::default());
+        for (mut steps, effort) in batches {
+            for step in &mut steps {
+                // Trim only a few messages, so that there are enough blocks to merge.
+                step.back *= if step.kind == 18 { 12 } else { 1 + step.choice as u64 % 4 };
+            }
+            let commands: Vec<_> = steps.iter().map(|step| command(*step, &channel, &texts)).collect();
+            channel.apply(&commands);
+            if effort < 3 {
+                tally.update(&channel.history(), &mut (effort * 600)).unwrap();
+                continue;
+            }
+            let mut expected = Size::default();
+            for message in channel.read("ada").iter().filter(|it| !it.is_deleted()) {
+                let reactions = message.reactions().iter().map(|it| u64::from(it.count) * 33 - 1);
+                expected.bytes += message.text_bytes() as u64 + 32 + reactions.sum::<u64>();
+                expected.messages += 1;
+            }
+            prop_assert_eq!(measure(&mut tally, &channel, 1), expected);
+        }
+    }
+}

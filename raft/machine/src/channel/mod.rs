@@ -17,6 +17,7 @@ mod change_keys;
 mod change_tests;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod client;
+mod demand;
 mod erasure;
 mod expiry;
 mod head;
@@ -33,6 +34,7 @@ mod replay;
 mod restore;
 mod search;
 mod stored_results;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod threads;
@@ -54,6 +56,7 @@ pub use agenda::{
     ScheduledRow, Stage, job, jobs, next_scheduled_time, scheduled, scheduled_after,
     scheduled_until, stream_deadlines,
 };
+pub use demand::{Demand, Repeat};
 pub use erasure::{Blanker, Review, floor_row, leaves_text, trimmed_rows};
 pub use expiry::{expired_through, oldest_timestamp};
 pub use head::{Extent, Head, decode_head, head, head_key};
@@ -70,6 +73,7 @@ pub use ops::*;
 pub use replay::Included;
 pub use restore::adapt_restored;
 pub use search::SEARCH_SCAN_MAX;
+pub use tally::{Size, Tally};
 pub use values::{
     InvalidTransaction, STATE_BYTES_MAX, STATE_KEY_BYTES_MAX, STATE_KEYS_MAX, StateEntry,
     StateRejection, StateSnapshot, StateWrite, TOMBSTONES_KEPT, TRANSACTION_BYTES_MAX,

@@ -16,6 +16,7 @@ use bincode::{Decode, Encode};
 use super::keys::{self, KeyRange, Leftover, ObjectRow};
 use super::members::{self, Relation};
 use super::moves::Placement;
+use super::quotas::{self, Quota};
 use super::rules::{self, Change, List, Scope};
 use super::{
     CHANNEL_VERSION, Channel, Object, Record, channel_of_group, channel_rows, generations, get,
@@ -168,6 +169,7 @@ pub(super) fn delete(
             rows.delete(Table::State, keys::server(ordinal));
             rows.delete(Table::State, keys::server_id(&server.id));
             log(rows, Deletion::Server(server.id))?;
+            quotas::set(rows, server.id, Quota::default())?;
         }
         Record::Channel(place, channel) => {
             remove_channel(rows, keys::channel(&place), &channel, &mut holders)?;

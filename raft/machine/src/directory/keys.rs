@@ -46,6 +46,9 @@
 //! | `37` node u64 BE, number u8 | the results of a part, see `session/results.rs` |
 //! | `38` | the number of the last change to a channel ban |
 //! | `39` group u64 BE | the ban changes that the channel may lack |
+//! | `3a` object | the quota of a server |
+//! | `3b` | the revision of the last quota change |
+//! | `3c` slot u64 BE | a revision, and the server whose quota changed in it |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -98,6 +101,8 @@ const DEPARTURE_TAG: u8 = 0x36;
 pub(super) const PART_RESULTS_TAG: u8 = 0x37;
 const BAN_REVISION_TAG: u8 = 0x38;
 const BAN_COPIES_TAG: u8 = 0x39;
+const QUOTA_REVISION_TAG: u8 = 0x3b;
+const QUOTA_CHANGE_TAG: u8 = 0x3c;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -109,6 +114,7 @@ pub(super) enum ObjectRow {
     FirstId = 0x20,
     Tombstone = 0x21,
     Purge = 0x22,
+    Quota = 0x3a,
 }
 
 impl ObjectRow {
@@ -270,6 +276,14 @@ pub(super) fn retention_revision() -> Vec<u8> {
 
 pub(super) fn retention_change(revision: u64) -> Vec<u8> {
     key(RETENTION_CHANGE_TAG, &[&revision.to_be_bytes()])
+}
+
+pub(super) fn quota_revision() -> Vec<u8> {
+    vec![QUOTA_REVISION_TAG]
+}
+
+pub(super) fn quota_change(slot: u64) -> Vec<u8> {
+    key(QUOTA_CHANGE_TAG, &[&slot.to_be_bytes()])
 }
 
 pub(super) fn roster() -> Vec<u8> {

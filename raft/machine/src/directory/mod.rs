@@ -20,6 +20,7 @@ pub mod moves;
 mod ops;
 mod placement;
 pub mod planner;
+pub mod quotas;
 pub mod restore;
 pub mod roster;
 pub mod rules;
@@ -88,6 +89,8 @@ pub const DEPARTURES_LEVEL: u32 = 10;
 pub const CHECKED_LEVEL: u32 = 11;
 /// The feature level from which sessions store results.
 pub const RESULTS_LEVEL: u32 = 11;
+/// The feature level that introduced quotas and usage.
+pub const QUOTA_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

@@ -33,6 +33,7 @@ use crate::cli::client::error::Error;
 use crate::cli::client::export::FORMAT;
 use crate::cli::client::export::rules::Rule;
 use crate::cli::client::export::state::StateLine;
+use crate::cli::client::quota::Quota;
 use crate::config::Limits;
 use crate::parse::data::parse_value;
 
@@ -78,6 +79,7 @@ pub struct Section {
     pub server_id: Option<Uuid>,
     pub retention: Option<Policy>,
     pub effective_retention: Option<Policy>,
+    pub quota: Option<Quota>,
     /// The grants and bans of users who are not members.
     #[serde(default)]
     pub grants: Vec<Rule>,

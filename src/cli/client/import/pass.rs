@@ -19,7 +19,9 @@ use crate::agents::command;
 use crate::cli::client::channel::Channel;
 use crate::cli::client::directory::List;
 use crate::cli::client::error::Error;
+use crate::cli::client::export::rules::is_refused;
 use crate::cli::client::nodes::Nodes;
+use crate::cli::client::quota;
 
 pub struct Pass<'a> {
     nodes: &'a Nodes,
@@ -88,6 +90,8 @@ impl<'a> Pass<'a> {
         }
         destination::describe(nodes, &path, section).await?;
         self.import_channels(export, Some(id), assignments).await?;
+        let is_new = existing.is_none() || bans.is_unfinished(section);
+        self.restore_quota(&path, section, is_new).await?;
         if bans.is_unfinished(section) {
             roles.add(nodes, &path, section, &bans).await?;
             bans.mark_finished(section).await?;
@@ -248,6 +252,31 @@ impl<'a> Pass<'a> {
             current.put(&(&all & &current.users), false).await
         };
         written.and(closed.await)
+    }
+
+    /// Gives a new server the exported quota, unless it has its own. This comes after the messages, because the
+    /// exported server may have been full.
+    async fn restore_quota(
+        &mut self,
+        path: &str,
+        section: &Section,
+        is_new: bool,
+    ) -> Result<(), Error> {
+        let Some(exported) = section.quota else {
+            return Ok(());
+        };
+        let mut current = quota::read(self.nodes, path).await?;
+        if is_new && current == quota::Quota::default() {
+            match quota::write(self.nodes, path, exported).await {
+                Ok(written) => current = written,
+                Err(error) if is_refused(&error) => {}
+                Err(error) => return Err(error.context("the quota")),
+            }
+        }
+        if current != exported {
+            self.remark(Remark::Quota, section);
+        }
+        Ok(())
     }
 
     /// Reports the exported restrictions that the destination lacks.

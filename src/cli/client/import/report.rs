@@ -32,6 +32,7 @@ pub enum Remark {
     Edited,
     IncompleteText,
     Retention,
+    Quota,
     Members,
     RestrictedMember,
     Manager,
@@ -116,6 +117,9 @@ impl Remark {
             }
             Remark::Retention => {
                 "the retention policy is not applied, so the destination keeps its own; `accord settings` changes it"
+            }
+            Remark::Quota => {
+                "the quota is not applied, so the destination keeps its own; `accord quota` changes it"
             }
             Remark::RestrictedMember => {
                 "the member is not added, because its ban or read-only grant needs a token with manage"

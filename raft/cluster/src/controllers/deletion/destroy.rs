@@ -21,6 +21,7 @@ use crate::context::stored_number;
 use crate::controllers::runner::Controller;
 use crate::controllers::runner::Next;
 use crate::controllers::runner::changed;
+use crate::controllers::usage::tallies;
 use crate::groups::Groups;
 
 /// The number of deletions whose data this node has destroyed.
@@ -115,6 +116,7 @@ async fn destroy(groups: &Groups, mut ids: Vec<GroupId>) -> Result<(), ReadError
                 result => {
                     groups.timers.set_due(id, None);
                     result.map_err(storage_error)?;
+                    tallies::delete(&groups.ctx.store, id)?;
                 }
             }
         }

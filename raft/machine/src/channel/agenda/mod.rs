@@ -22,6 +22,7 @@ pub use jobs::{
 };
 pub(super) use jobs::{Jobs, without_claimant};
 pub(super) use scheduled::Schedules;
+pub(super) use scheduled::due_index;
 pub use scheduled::{
     AgentCallRow, SCHEDULED_MAX, ScheduledRow, next_scheduled_time, scheduled, scheduled_after,
     scheduled_until,

@@ -262,7 +262,7 @@ pub fn next_scheduled_time(
     Ok(first.first().map(|(due_ms, _)| *due_ms))
 }
 
-fn due_index(
+pub(in super::super) fn due_index(
     view: &dyn View,
     after: Option<(u64, [u8; 16])>,
     limit: usize,

@@ -53,6 +53,7 @@ commands! {
         ForgetNames(ForgetNames),
         ChangeBan(ChangeBan<'a>),
         FinishBanCopies(FinishBanCopies),
+        UpdateWithQuota(UpdateWithQuota<'a>),
     }
 }
 

@@ -1,12 +1,13 @@
-//! Renames a server or channel, and changes its settings.
+//! Renames a server or channel, and changes its settings and its quota.
 
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{DirectoryOp, State};
+use crate::directory::quotas::{self, Quota};
 use crate::directory::settings::{self, DATA_BYTES_MAX, Retention, TOPIC_CHARS_MAX};
 use crate::directory::{
-    CHANGES_LEVEL, CHANNEL_VERSION, NAME_BYTES_MAX, Object, Record, SERVER_VERSION, fingerprint,
-    generations, keys, put, record,
+    CHANGES_LEVEL, CHANNEL_VERSION, NAME_BYTES_MAX, Object, QUOTA_LEVEL, Record, SERVER_VERSION,
+    fingerprint, generations, keys, put, record,
 };
 use crate::{ApplyResult, MachineError, Operation, Overlay, View};
 
@@ -17,6 +18,13 @@ pub struct Update<'a> {
     /// The idempotency key. A repeat with this key changes nothing.
     pub key: Option<&'a str>,
     pub patch: Patch<'a>,
+}
+
+/// An [`Update`] of a server that also replaces its quota.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct UpdateWithQuota<'a> {
+    pub update: Update<'a>,
+    pub quota: Quota,
 }
 
 /// The new values of an object's fields. `None` keeps a field, and `Some(None)` clears it.
@@ -57,12 +65,36 @@ impl DirectoryOp for Update<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        self.run(state, None)
+    }
+}
+
+impl Operation for UpdateWithQuota<'_> {
+    const LEVEL: u32 = QUOTA_LEVEL;
+    type Output = ();
+    type Rejection = UpdateRejection;
+}
+
+impl DirectoryOp for UpdateWithQuota<'_> {
+    fn is_within_limits(&self, rows: &dyn View) -> Result<bool, MachineError> {
+        let is_server = matches!(self.update.object, Object::Server(_));
+        Ok(is_server && self.update.is_within_limits(rows)?)
+    }
+
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        self.update.run(state, Some(self.quota))
+    }
+}
+
+impl Update<'_> {
+    fn run(&self, state: &mut State<'_, '_>, quota: Option<Quota>) -> ApplyResult<Self> {
         let (rows, object, patch) = (&mut *state.rows, self.object, &self.patch);
         let Some(record) = record(rows, object)? else {
             return Ok(Err(UpdateRejection::NotFound));
         };
         if let Some(key) = &self.key {
-            let request = (fingerprint(key), fingerprint(patch));
+            let changes = quota.map_or_else(|| fingerprint(patch), |it| fingerprint(&(patch, it)));
+            let request = (fingerprint(key), changes);
             match settings::remember(rows, object, request)? {
                 Some(earlier) if earlier == request => return Ok(Ok(())),
                 Some(_) => return Ok(Err(UpdateRejection::KeyReused)),
@@ -84,6 +116,9 @@ impl DirectoryOp for Update<'_> {
         }
         if let Some(retention) = patch.retention {
             settings::set_retention(rows, object, retention)?;
+        }
+        if let Some(quota) = quota {
+            quotas::set(rows, object.id(), quota)?;
         }
         Ok(Ok(()))
     }

@@ -343,3 +343,44 @@ fn a_large_server_vanishes_at_once_and_is_purged_in_steps() {
     let again = directory.run::<CreateServer<'_>>(create_server(0xff, "large"));
     assert_ne!(again.unwrap().id, doomed);
 }
+
+#[test]
+fn a_quota_has_golden_bytes_and_ends_with_its_server() {
+    let mut directory = Directory::with_channel();
+    let set = |object, channels| {
+        let update = Update {
+            object,
+            key: Some("k"),
+            patch: Patch::default(),
+        };
+        let quota = quotas::Quota {
+            stored_bytes: Some(200),
+            channels,
+            write_bytes_per_second: Some(9),
+        };
+        Command::UpdateWithQuota(UpdateWithQuota { update, quota })
+    };
+    let golden: [&[u8]; 4] = [&[18, 0], &[1; 16], b"\x01\x01k\0\0\0\0", &[1, 200, 0, 1, 9]];
+    assert_eq!(codec::encode(&set(SERVER, None)), golden.concat());
+    assert_eq!(directory.ask(&[set(CHANNEL, None)]), [Response::Malformed]);
+    for _ in 0..2 {
+        assert_eq!(directory.run::<Update<'_>>(set(SERVER, None)), Ok(()));
+    }
+    let reused = directory.run::<Update<'_>>(set(SERVER, Some(1)));
+    assert_eq!(reused, Err(UpdateRejection::KeyReused));
+    let rows = directory.rows().state.range(vec![0x3a]..vec![0x3d]);
+    let rows: Vec<_> = rows
+        .map(|(key, value)| [&key[..], value].concat())
+        .collect();
+    let expected = [
+        [&[0x3a, 1][..], &[1; 16], &[1, 1, 200, 0, 1, 9]].concat(),
+        vec![0x3b, 1, 1],
+        [&[0x3c, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1][..], &[1; 16]].concat(),
+    ];
+    assert_eq!(rows, expected);
+    assert_eq!(quotas::servers(directory.rows()).unwrap(), [[1; 16]]);
+
+    directory.delete(SERVER, None).unwrap();
+    assert!(quotas::servers(directory.rows()).unwrap().is_empty());
+    assert_eq!(quotas::changed(directory.rows(), 2).unwrap(), Some([1; 16]));
+}

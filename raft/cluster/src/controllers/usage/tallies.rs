@@ -1,0 +1,55 @@
+//! Stores each measured replica's [`Tally`] as a fact of this node, so that a restart reads no message again.
+//!
+//! A tally is a cache. One that is lost or outdated only costs work, so it is written without an fsync.
+
+use accord_consensus::SnapshotRows;
+use accord_machine::channel::History;
+use accord_machine::channel::Tally;
+use accord_storage::GroupId;
+use accord_storage::Store;
+
+use super::shares::Measured;
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::groups::Groups;
+
+/// Continues the measurement of a local replica without opening it. Also returns whether it is complete.
+pub(super) fn update(
+    groups: &Groups,
+    id: GroupId,
+    budget_bytes: &mut u64,
+) -> Result<(Measured, bool), ReadError> {
+    let (store, name) = (&groups.ctx.store, fact_name(id));
+    let era = groups.witness.channel_era(id).to_string();
+    let stored = store.fact(&name).map_err(storage_error)?;
+    let stored = stored.and_then(|bytes| Tally::decode(&bytes, &era));
+    let stored = stored.unwrap_or_default();
+    let snapshot = store.snapshot(id).map_err(storage_error)?;
+    let applied = snapshot.applied().map_or(0, |applied| applied.index);
+    let rows = SnapshotRows::new(snapshot);
+    let history = History::new(&rows).map_err(storage_error)?;
+    let mut tally = stored.clone();
+    let is_complete = tally.update(&history, budget_bytes);
+    let is_complete = is_complete.map_err(storage_error)?;
+    if tally != stored {
+        store.set_fact_unsynced(&name, tally.encode(&era));
+    }
+    let size = tally.size();
+    Ok((Measured { size, applied }, is_complete))
+}
+
+/// Deletes the tally of a deleted channel.
+///
+/// # Errors
+/// If the store cannot be read.
+pub(crate) fn delete(store: &Store, id: GroupId) -> Result<(), ReadError> {
+    let name = fact_name(id);
+    if store.fact(&name).map_err(storage_error)?.is_some() {
+        store.delete_fact_unsynced(&name);
+    }
+    Ok(())
+}
+
+fn fact_name(id: GroupId) -> String {
+    format!("tally of group {}", id.0)
+}

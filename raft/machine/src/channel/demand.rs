@@ -1,0 +1,144 @@
+//! Tells a proposer what a command asks of its server's quota, and whether it repeats an earlier one (docs/adr/0047).
+
+use bincode::{Decode, Encode};
+
+use super::change_keys::ChangeKey;
+use super::message_row::MessageRow;
+use super::ops::{Append, Checked, Command, Post, SocketAppend, Transact};
+use super::tally::{MESSAGE_OVERHEAD_BYTES, REACTION_OVERHEAD_BYTES};
+use super::values::results::ResultKey;
+use super::values::{StateWrite, Transaction};
+use super::window::{KeyedRequest, find_stored_response};
+use crate::{MachineError, View};
+
+/// The bytes that a command writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Demand {
+    pub written_bytes: u64,
+    /// The part of `written_bytes` that cannot replace stored bytes.
+    pub added_bytes: u64,
+    /// False for an agent's reply. Its command was admitted, and its job must be able to end.
+    pub is_refusable: bool,
+}
+
+/// Identifies a command whose repeat gets the first result and stores nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Repeat {
+    Post(KeyedRequest),
+    Change { username: String, key: String },
+    Transaction { username: String, key: String },
+    Append { seq: u64, index: u64 },
+}
+
+impl Command<'_> {
+    /// Returns `None` for a command that stores no text of a client, such as a deletion.
+    #[must_use]
+    pub fn demand(&self) -> Option<Demand> {
+        let demand = |added_bytes, replacing_bytes: usize| Demand {
+            written_bytes: added_bytes + replacing_bytes as u64,
+            added_bytes,
+            is_refusable: true,
+        };
+        let reply = |state_bytes| Demand {
+            is_refusable: false,
+            ..demand(self.message_bytes().unwrap_or(0), state_bytes)
+        };
+        if let Some(append) = self.append() {
+            return (!append.text.is_empty()).then(|| demand(append.text.len() as u64, 0));
+        }
+        match self {
+            // The message was counted when it was scheduled.
+            Command::Deliver(_) | Command::ExtendedDeliver(_) => None,
+            Command::Reply(_)
+            | Command::ExtendedReply(_)
+            | Command::Fail(_)
+            | Command::ExtendedFail(_) => Some(reply(0)),
+            Command::ReplyWithState(it) => Some(reply(it.transaction.text_bytes())),
+            Command::Edit(edit) | Command::CheckedEdit(Checked(edit)) => {
+                let texts = [Some(edit.author), edit.text, edit.data.flatten()];
+                Some(demand(0, texts.into_iter().flatten().map(str::len).sum()))
+            }
+            Command::React(react) => react
+                .is_on
+                .then(|| demand(react.reaction.len() as u64 + REACTION_OVERHEAD_BYTES, 0)),
+            Command::Transact(Transact { transaction, .. }) => {
+                let message_bytes = self.message_bytes();
+                (message_bytes.is_some() || stores_value(transaction))
+                    .then(|| demand(message_bytes.unwrap_or(0), transaction.text_bytes()))
+            }
+            _ => self.message_bytes().map(|bytes| demand(bytes, 0)),
+        }
+    }
+
+    /// Returns `None` if the command has neither an idempotency key nor an index.
+    #[must_use]
+    pub fn repeat(&self) -> Option<Repeat> {
+        let change = |username: &str, key: Option<&str>| {
+            let (username, key) = (username.to_owned(), key?.to_owned());
+            Some(Repeat::Change { username, key })
+        };
+        if let Some(&Append { seq, index, .. }) = self.append() {
+            return Some(Repeat::Append { seq, index });
+        }
+        match self {
+            Command::Edit(edit) | Command::CheckedEdit(Checked(edit)) => {
+                change(edit.author, edit.key)
+            }
+            Command::React(react) => change(react.username, react.key),
+            Command::Transact(transact) => Some(Repeat::Transaction {
+                username: transact.username.to_owned(),
+                key: transact.key.to_owned(),
+            }),
+            _ => KeyedRequest::of(self).map(Repeat::Post),
+        }
+    }
+
+    fn append(&self) -> Option<&Append<'_>> {
+        match self {
+            Command::Append(append)
+            | Command::CheckedAppend(Checked(append))
+            | Command::SocketAppend(SocketAppend { append, .. }) => Some(append),
+            _ => None,
+        }
+    }
+
+    /// Returns the size of the message that the command adds or schedules.
+    fn message_bytes(&self) -> Option<u64> {
+        let (username, body, data) = match (self.content(), self.keyed_post()) {
+            (Some(content), _) => (content.username, content.body, content.extras.data),
+            (None, Some((Post { username, body, .. }, _))) => {
+                (*username, *body, self.extras().data)
+            }
+            (None, None) => return None,
+        };
+        let text_bytes = username.len() + body.len() + data.map_or(0, str::len);
+        Some(text_bytes as u64 + MESSAGE_OVERHEAD_BYTES)
+    }
+}
+
+impl Repeat {
+    /// Returns whether an earlier command has used the key or the index, so that this one would store nothing.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    pub fn is_known(&self, view: &dyn View) -> Result<bool, MachineError> {
+        let head = super::head(view)?;
+        Ok(match self {
+            Repeat::Post(keyed) => find_stored_response(view, *keyed)?.is_some(),
+            Repeat::Change { username, key } => ChangeKey::find(view, username, Some(key), &())?
+                .is_some_and(|found| found.stored(&head).is_some()),
+            // No transaction equals `()`, so this ignores a rejected one, whose key another may take.
+            Repeat::Transaction { username, key } => ResultKey::find(view, username, key, &())?
+                .stored(&head)
+                .is_some(),
+            Repeat::Append { seq, index } => MessageRow::find(view, *seq)?
+                .and_then(|row| row.stream)
+                .is_some_and(|stream| *index < stream.next_index),
+        })
+    }
+}
+
+fn stores_value(transaction: &Transaction) -> bool {
+    let mut writes = transaction.writes.iter();
+    writes.any(|(_, write)| *write != StateWrite::Delete)
+}
