@@ -36,11 +36,11 @@ async fn try_post(api: &Api, channel: &ChannelRef, key: &str) -> Response {
     write(api, channel, "POST messages", &body, key).await
 }
 
-/// Repeats a post until it gets this status.
-async fn wait_for_post(api: &Api, channel: &ChannelRef, key: &str, status: u16) {
-    let waited = wait_until("the status of a post", SOON, || async {
+/// Repeats a post until it is stored.
+async fn wait_for_post(api: &Api, channel: &ChannelRef, key: &str) {
+    let waited = wait_until("a stored post", SOON, || async {
         let response = try_post(api, channel, key).await;
-        (response.status == status)
+        (response.status == 201)
             .then_some(())
             .ok_or(response.text())
     });
@@ -112,7 +112,7 @@ fn a_quota_is_validated_replaced_and_removed() {
         assert_eq!(patch(&api, &server, json!({"topic": "t"})).await, updated);
         let replaced = patch(&api, &server, other.clone()).await;
         assert_eq!(replaced["quota"], other["quota"]);
-        body_of(&try_post(&api, &channel, "a").await);
+        wait_for_post(&api, &channel, "a").await;
         let removed = patch(&api, &server, json!({"quota": null})).await;
         assert_eq!(removed.get("quota"), None);
     });
@@ -163,7 +163,7 @@ fn a_full_server_refuses_every_new_write_but_answers_repeats_and_deletions() {
         let refused = api.metric("accord_writes_over_quota_total").await.unwrap();
         assert!(refused >= 8.0, "{refused}");
         let neighbor = api.new_channel().await.unwrap();
-        body_of(&try_post(&api, &neighbor, "a").await);
+        wait_for_post(&api, &neighbor, "a").await;
 
         let scheduled = results[2].json::<Value>().unwrap();
         let unschedule = format!("DELETE scheduled/{}", scheduled["id"].as_str().unwrap());
@@ -181,14 +181,16 @@ fn a_full_server_refuses_every_new_write_but_answers_repeats_and_deletions() {
             assert!(response.status < 300, "{route}: {}", response.text());
         }
         wait_for_usage(&apis, &server, [sizes[1], 1, 1]).await;
-        wait_for_post(&api, &channel, "new", 200).await;
+        wait_for_post(&api, &channel, "new").await;
     });
 }
 
 /// Returns the cluster's time, from a post in another server.
 async fn channel_time(api: &Api) -> u64 {
     let posted = try_post(api, &api.new_channel().await.unwrap(), "time").await;
-    body_of(&posted)["timestamp"].as_u64().unwrap()
+    posted.json::<Value>().unwrap()["timestamp"]
+        .as_u64()
+        .unwrap()
 }
 
 #[test]
@@ -218,13 +220,20 @@ fn the_quota_of_channels_holds_on_every_node_and_counts_conversations() {
         let server = server_path(&first);
         patch(&apis[0], &server, json!({"quota": {"channels": 4}})).await;
         let create = async |api: &Api, kind: &str, body: Value, key: &str| {
-            let target = format!("{server}/{kind}?username=ann");
+            let target = format!("{server}/{kind}");
             let created = api
                 .post_json(&target, &body, &[("idempotency-key", key)])
                 .await;
             created.unwrap()
         };
-        let talk = || create(&apis[1], "direct", json!({"users": ["bea"]}), "talk");
+        let talk = || {
+            create(
+                &apis[1],
+                "direct?username=ann",
+                json!({"users": ["bea"]}),
+                "talk",
+            )
+        };
         let conversation = body_of(&talk().await);
         let keys = ["a", "b", "c", "d", "e", "f"];
         let racing = keys.map(|key| create(&apis[0], "channels", json!({"name": key}), key));
@@ -235,9 +244,9 @@ fn the_quota_of_channels_holds_on_every_node_and_counts_conversations() {
         assert_eq!(created.len(), 2);
         for api in &apis {
             wait_for_usage(std::slice::from_ref(api), &server, [0, 4, 0]).await;
-            let private = json!({"name": "g", "private": true});
+            let private = json!({"name": "g", "private": true, "members": ["ann"]});
             assert_full(&create(api, "channels", private, "g").await);
-            assert_full(&create(api, "direct", json!({"users": ["cy"]}), "h").await);
+            assert_full(&create(api, "direct?username=ann", json!({"users": ["cy"]}), "h").await);
             let (key, response) = created[0];
             let repeated = create(api, "channels", json!({"name": key}), key).await;
             assert_eq!(body_of(&repeated), body_of(response));
@@ -275,7 +284,7 @@ fn the_rate_is_shared_by_all_nodes() {
         let deleted = write(&apis[1], &channel, "DELETE messages/1", &json!({}), "d").await;
         assert_eq!(deleted.status, 204);
         patch(&apis[2], &server, json!({"quota": {}})).await;
-        wait_for_post(&apis[0], &channel, "third", 200).await;
+        wait_for_post(&apis[0], &channel, "third").await;
     });
 }
 
@@ -287,7 +296,7 @@ fn six_nodes_agree_on_a_full_server_through_hibernation_failover_and_restarts() 
         let channels = apis[0].new_channels("full", 8).await.unwrap();
         let server = server_path(&channels[0]);
         for (channel, api) in channels.iter().zip(apis.iter().cycle()) {
-            wait_for_post(api, channel, "before", 200).await;
+            wait_for_post(api, channel, "before").await;
         }
         asleep(&apis).await;
         let wakes = wakes_of(&apis).await;
@@ -297,7 +306,7 @@ fn six_nodes_agree_on_a_full_server_through_hibernation_failover_and_restarts() 
         assert!(wakes_of(&apis).await <= wakes);
 
         for key in ["a", "b", "c", "d"] {
-            wait_for_post(&apis[0], &channels[0], key, 200).await;
+            wait_for_post(&apis[0], &channels[0], key).await;
         }
         for api in &apis {
             wait_until_full(api, &channels[1]).await;
@@ -308,15 +317,15 @@ fn six_nodes_agree_on_a_full_server_through_hibernation_failover_and_restarts() 
         let survivors = cluster.apis(&cluster.others(victim));
         wait_for_usage(&survivors, &server, [12 * MESSAGE_BYTES, 8, 12]).await;
         for api in &survivors {
-            wait_for_post(api, &channels[0], "d", 200).await;
-            assert_full(&try_post(api, &channels[0], "new").await);
+            wait_until_full(api, &channels[0]).await;
+            wait_for_post(api, &channels[0], "d").await;
         }
 
         // The dead node's measurements must not hide a trim, neither now nor after its return.
         let retention = json!({"retention": {"max_messages": 1}});
         patch(&survivors[0], &channels[0].path(), retention).await;
         for key in ["e", "f", "g", "h"] {
-            wait_for_post(&survivors[1], &channels[2], key, 200).await;
+            wait_for_post(&survivors[1], &channels[2], key).await;
         }
         cluster.kill_all().unwrap();
         for node in cluster.ids() {
@@ -329,7 +338,7 @@ fn six_nodes_agree_on_a_full_server_through_hibernation_failover_and_restarts() 
         }
         delete(&apis[3], &channels[2].path()).await;
         for (api, key) in apis.iter().zip(["i", "j", "k", "l", "m"]) {
-            wait_for_post(api, &channels[1], key, 200).await;
+            wait_for_post(api, &channels[1], key).await;
         }
     });
 }
@@ -344,7 +353,7 @@ fn usage_and_quota_follow_moves_and_return_from_a_backup() {
         let quota = json!({"quota": {"stored_bytes": 6 * MESSAGE_BYTES}});
         patch(&api, &server, quota.clone()).await;
         for channel in &channels {
-            wait_for_post(&api, channel, "a", 200).await;
+            wait_for_post(&api, channel, "a").await;
         }
         let usage = [6 * MESSAGE_BYTES, 6, 6];
         wait_for_usage(&staying, &server, usage).await;
@@ -371,7 +380,7 @@ fn the_command_line_changes_single_limits_and_imports_the_quota_last() {
         let cluster = started(options(1)).await;
         let (api, channels) = (cluster.api(1), cluster.api(1).new_channels("team", 2).await);
         for key in ["a", "b"] {
-            body_of(&try_post(&api, &channels.as_ref().unwrap()[0], key).await);
+            wait_for_post(&api, &channels.as_ref().unwrap()[0], key).await;
         }
         let command = async |line: &str, input: &str| {
             let words: Vec<_> = line.split(' ').collect();

@@ -158,6 +158,8 @@ impl Exchange {
         let changed = self.changed_servers(rows, revision);
         for server in changed.map_err(storage_error)? {
             self.usage.load_quota(server)?;
+            // The quota may have been removed and set again. A peer that saw the removal has dropped the shares.
+            lock(&self.usage.state).for_exchange.changed.insert(server);
         }
         self.revision = revision;
         Ok(())

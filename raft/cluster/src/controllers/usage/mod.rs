@@ -250,9 +250,7 @@ impl Usage {
             state.sum(&server);
         }
         state.for_meter.quotas.insert(server, quota);
-        state.for_exchange.changed.insert(server);
         self.meter_wakeup.notify_one();
-        self.exchange_wakeup.notify_one();
         true
     }
 
