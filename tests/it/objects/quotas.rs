@@ -235,7 +235,7 @@ fn the_quota_of_channels_holds_on_every_node_and_counts_conversations() {
             )
         };
         let conversation = body_of(&talk().await);
-        let keys = ["a", "b", "c", "d", "e", "f"];
+        let keys = ["one", "two", "three", "four", "five", "six"];
         let racing = keys.map(|key| create(&apis[0], "channels", json!({"name": key}), key));
         let raced = futures_util::future::join_all(racing).await;
         let created: Vec<_> = (keys.iter().zip(&raced))
@@ -244,7 +244,7 @@ fn the_quota_of_channels_holds_on_every_node_and_counts_conversations() {
         assert_eq!(created.len(), 2);
         for api in &apis {
             wait_for_usage(std::slice::from_ref(api), &server, [0, 4, 0]).await;
-            let private = json!({"name": "g", "private": true, "members": ["ann"]});
+            let private = json!({"name": "extra", "private": true, "members": ["ann"]});
             assert_full(&create(api, "channels", private, "g").await);
             assert_full(&create(api, "direct?username=ann", json!({"users": ["cy"]}), "h").await);
             let (key, response) = created[0];
@@ -253,7 +253,7 @@ fn the_quota_of_channels_holds_on_every_node_and_counts_conversations() {
         }
         assert_eq!(body_of(&talk().await)["id"], conversation["id"]);
         delete(&apis[2], &first.path()).await;
-        body_of(&create(&apis[1], "channels", json!({"name": "g"}), "g").await);
+        body_of(&create(&apis[1], "channels", json!({"name": "extra"}), "g").await);
     });
 }
 
