@@ -28,7 +28,7 @@ const BLOCK_BYTES_MAX: u64 = 256 << 10;
 /// The number of blocks above which the smallest neighbors merge. It keeps a tally within a few kilobytes.
 const BLOCKS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// The number of newest blocks that never merge, because most changes affect recent messages.
-const RECENT_BLOCKS: usize = BLOCKS_MAX / 8;
+const RECENT_BLOCKS: usize = BLOCKS_MAX.div_ceil(8);
 /// The number of index rows fetched at a time.
 const ROWS_PER_SCAN: usize = 128;
 /// The cost of reading a message or an index row besides its bytes.
