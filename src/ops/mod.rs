@@ -17,6 +17,7 @@ pub mod membership;
 pub mod objects;
 pub mod pools;
 pub mod post;
+pub mod quota;
 pub mod read;
 pub mod rules;
 pub mod schedule;

@@ -47,6 +47,9 @@
 //! | `38` | the number of the last change to a channel ban |
 //! | `39` group u64 BE | the ban changes that the channel may lack |
 //! | `3d` | the number of read marks that `MarkRead` commands have carried |
+//! | `3a` object | the quota of a server |
+//! | `3b` | the revision of the last quota change |
+//! | `3c` slot u64 BE | a revision, and the server whose quota changed in it |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -100,6 +103,8 @@ pub(super) const PART_RESULTS_TAG: u8 = 0x37;
 const BAN_REVISION_TAG: u8 = 0x38;
 const BAN_COPIES_TAG: u8 = 0x39;
 const MARK_COUNT_TAG: u8 = 0x3d;
+const QUOTA_REVISION_TAG: u8 = 0x3b;
+const QUOTA_CHANGE_TAG: u8 = 0x3c;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -111,6 +116,7 @@ pub(super) enum ObjectRow {
     FirstId = 0x20,
     Tombstone = 0x21,
     Purge = 0x22,
+    Quota = 0x3a,
 }
 
 impl ObjectRow {
@@ -272,6 +278,14 @@ pub(super) fn retention_revision() -> Vec<u8> {
 
 pub(super) fn retention_change(revision: u64) -> Vec<u8> {
     key(RETENTION_CHANGE_TAG, &[&revision.to_be_bytes()])
+}
+
+pub(super) fn quota_revision() -> Vec<u8> {
+    vec![QUOTA_REVISION_TAG]
+}
+
+pub(super) fn quota_change(slot: u64) -> Vec<u8> {
+    key(QUOTA_CHANGE_TAG, &[&slot.to_be_bytes()])
 }
 
 pub(super) fn roster() -> Vec<u8> {

@@ -56,6 +56,7 @@ commands! {
         ChangeBan(ChangeBan<'a>),
         FinishBanCopies(FinishBanCopies),
         MarkRead(MarkRead<'a>),
+        UpdateWithQuota(UpdateWithQuota<'a>),
     }
 }
 
