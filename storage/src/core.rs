@@ -35,6 +35,8 @@ pub struct Core {
     pub space: SpaceLevel,
     /// The memory budget for the caches of recent entries, shared by all groups.
     pub recent: Arc<MemoryPool>,
+    /// The half of that budget that state machines may take for copies of their rows.
+    pub cached_rows: Arc<MemoryPool>,
     pub stop: ShutdownSignal,
     pub alarm: Alarm,
     /// The writer's current operation, which the watchdog monitors.

@@ -88,7 +88,7 @@ pub use group_set::GroupSet;
 pub use inline_rows::INLINE_TAG_MAX;
 pub use install::Install;
 pub use options::Options;
-pub use pool::{MemoryPool, MemoryReservation};
+pub use pool::{CacheReservation, MemoryPool, MemoryReservation};
 pub use read::Row;
 pub use snapshot::{Chunks, Rewrite, Snapshot};
 pub use space::Space;

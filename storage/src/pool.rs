@@ -21,6 +21,40 @@ pub struct MemoryReservation {
     bytes: usize,
 }
 
+/// The memory of a cache that is kept whole or not at all. It counts against two budgets: a limit of its own, and the
+/// budget of the caches that evict in its favor.
+#[derive(Debug)]
+pub struct CacheReservation {
+    own: MemoryReservation,
+    shared: MemoryReservation,
+}
+
+impl CacheReservation {
+    pub(crate) fn of(own: &Arc<MemoryPool>, shared: &Arc<MemoryPool>) -> Self {
+        Self {
+            own: MemoryReservation::of(own),
+            shared: MemoryReservation::of(shared),
+        }
+    }
+
+    /// Sets the size of the cache. If it does not fit, reserves nothing and returns false.
+    #[must_use]
+    pub fn resize(&mut self, bytes: usize) -> bool {
+        if bytes == self.own.bytes {
+            return true;
+        }
+        self.own.clear();
+        self.shared.clear();
+        self.own.add(bytes);
+        let fits = !self.own.pool.is_full();
+        match fits {
+            true => self.shared.add(bytes),
+            false => self.own.clear(),
+        }
+        fits
+    }
+}
+
 impl MemoryPool {
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
@@ -96,6 +130,18 @@ impl Drop for MemoryReservation {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_whole_cache_is_reserved_only_if_it_fits() {
+        let (own, shared) = (MemoryPool::new(40), MemoryPool::new(10));
+        let [mut first, mut second] = [(); 2].map(|()| CacheReservation::of(&own, &shared));
+        assert!(first.resize(30) && second.resize(10));
+        assert!(!second.resize(11));
+        assert_eq!((own.bytes(), shared.bytes()), (30, 30));
+        drop(first);
+        assert!(second.resize(40));
+        assert_eq!((own.bytes(), shared.bytes()), (40, 40));
+    }
 
     #[test]
     fn who_grows_gives_way_once_all_keep_too_much() {

@@ -12,6 +12,7 @@ use crate::group::{Group, QueuedState, Shared};
 use crate::inline_rows;
 use crate::keys;
 use crate::layout::{self, Layout};
+use crate::pool::CacheReservation;
 use crate::records;
 use crate::types::{Entry, GroupId, HeldData, Order, Table};
 
@@ -74,6 +75,13 @@ impl Group {
     /// any corruption, this is fatal to the process.
     pub fn report_corruption(&self, index: u64, detail: impl Into<String>) -> Error {
         self.shared().corrupt(index, detail.into())
+    }
+
+    /// Returns an empty reservation for the rows that this group's state machine caches.
+    #[must_use]
+    pub fn cache_reservation(&self) -> CacheReservation {
+        let core = &self.shared().core;
+        CacheReservation::of(&core.cached_rows, &core.recent)
     }
 
     /// Returns the value of a row. Queued writes are not visible.

@@ -99,6 +99,7 @@ impl Store {
             erasure: Tasks::new(before),
             space: SpaceLevel::default(),
             recent: MemoryPool::new(options.recent_bytes_max),
+            cached_rows: MemoryPool::new(options.recent_bytes_max / 2),
             stop: ShutdownSignal::default(),
             alarm: alarm.clone(),
             work: WriterActivity::default(),

@@ -2,6 +2,7 @@
 //! kind of interface. Across failovers: see `leader_loss` and `restart`.
 
 mod changed;
+mod packed;
 
 use serde_json::json;
 use tokio::task::JoinSet;

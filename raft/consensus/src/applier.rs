@@ -135,6 +135,8 @@ pub struct Applier {
     group: storage::Group,
     rows: GroupRows,
     machine: Machine,
+    /// The memory of the rows that the machine has cached.
+    cache: storage::CacheReservation,
     /// By the rows that were handed to the store last.
     agenda_summary: AgendaSummary,
     /// Of the outlook that was published last.
@@ -168,6 +170,7 @@ impl Applier {
             kind,
             rows,
             machine,
+            cache: group.cache_reservation(),
             agenda_summary,
             published_revision: agenda_summary.revision,
             commits,
@@ -214,6 +217,7 @@ impl Applier {
             last = Some(entry.log_id);
         }
         self.commits.announce();
+        self.limit_cache();
         self.may_raise_format =
             self.may_raise_format && !raise_format_if_due(&self.group, &overlay)?;
         let mut writes = overlay.into_writes();
@@ -268,6 +272,15 @@ impl Applier {
         })
     }
 
+    /// Drops the machine's cache if the node has no memory for it.
+    fn limit_cache(&mut self) {
+        if let Machine::Channel(channel) = &mut self.machine
+            && !self.cache.resize(channel.cached_bytes())
+        {
+            channel.drop_cache();
+        }
+    }
+
     pub(crate) fn publish_progress(&mut self) {
         self.published
             .publish(progress_of(&self.group, &self.machine));
@@ -288,6 +301,7 @@ impl Applier {
         install.finish(last, self.agenda_summary.due_ms, done);
         written.wait().await?;
         self.machine = Machine::load(self.kind, &self.rows).map_err(io::Error::other)?;
+        self.limit_cache();
         self.agenda_summary = self.machine.agenda_summary();
         // Another machine counts from elsewhere, so its outlook is published in any case.
         self.published_revision = self.agenda_summary.revision.wrapping_add(1);

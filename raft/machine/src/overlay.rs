@@ -43,6 +43,23 @@ impl<'a> Overlay<'a> {
         self.changes_mut(table).insert(key, None);
     }
 
+    /// Returns a row's value for a change in place, or `None` if the row does not exist. The row counts as written.
+    pub(crate) fn get_mut(
+        &mut self,
+        table: Table,
+        key: &[u8],
+    ) -> Result<Option<&mut Vec<u8>>, ViewError> {
+        if !self.changes(table).contains_key(key)
+            && let Some(value) = self.below.get(table, key)?
+        {
+            self.put(table, key.to_vec(), value);
+        }
+        Ok(self
+            .changes_mut(table)
+            .get_mut(key)
+            .and_then(Option::as_mut))
+    }
+
     /// Returns whether the overlay has no writes.
     #[must_use]
     pub fn is_empty(&self) -> bool {

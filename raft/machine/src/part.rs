@@ -96,7 +96,8 @@ pub struct PartHeader {
     pub count: u16,
     /// The number of the session's last parts, including this one, whose results the group must store. The sender
     /// confirms that it has the results of all earlier parts. It is at most [`KEPT_PARTS_MAX`], and is 0 below
-    /// [`RESULTS_LEVEL`](crate::directory::RESULTS_LEVEL), because older programs reject any other value.
+    /// [`RESULTS_LEVEL`](crate::directory::RESULTS_LEVEL), because older programs reject any other value. A
+    /// channel therefore also takes any other value as the switch to packed idempotency keys.
     pub kept_parts: u8,
 }
 

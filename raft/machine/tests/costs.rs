@@ -1,4 +1,4 @@
-//! Counts the allocations needed to encode, decode and apply messages. The counts are the same on every
+//! Counts the allocations and rows needed to encode, decode and apply messages. The counts are the same on every
 //! machine, so any difference comes from a code change. Update the expected counts when they rise or fall.
 
 // Tests may unwrap: a panic is how they fail.
@@ -7,6 +7,9 @@
 #[path = "../benches/machine/rows.rs"]
 mod rows;
 
+use accord_machine::Machine;
+use accord_machine::channel::KEY_MESSAGES_MAX;
+use accord_types::Write;
 use allocation_counter::measure;
 
 use rows::{Channel, POSTS};
@@ -58,4 +61,67 @@ fn allocations_of_6400_messages_in_batches_of_64() {
     assert_eq!(counted, EXPECTED, "if it is what was meant, write it down");
     let per_post = apply_bytes / (BATCHES * POSTS);
     assert!(per_post <= APPLY_BYTES_PER_POST_MAX, "{per_post} bytes");
+}
+
+/// The work of applying posts with keys.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct KeyedCosts {
+    reads: u64,
+    puts: u64,
+    deletes: u64,
+    written_bytes: usize,
+    allocations: u64,
+}
+
+/// One generation of the index of keys, so that each kind of work has its share.
+const KEYED_POSTS: u64 = 32_768;
+
+/// The expected counts for those posts in batches of 64, with the three rows that any batch writes. Single keys would
+/// need two reads, two puts and two deletes for each post.
+const EXPECTED_KEYED: KeyedCosts = KeyedCosts {
+    reads: 3_105,
+    puts: 5_632,
+    deletes: 2_080,
+    written_bytes: 5_307_386,
+    allocations: 58_678,
+};
+
+/// The limits on the state rows and the cache of a channel with a full window.
+const KEYED_ROWS_MAX: usize = 6_500;
+const CACHED_BYTES_MAX: usize = 800 << 10;
+
+#[test]
+fn costs_of_keyed_posts_while_keys_expire() {
+    let mut channel = Channel::keyed();
+    let mut counted = KeyedCosts::default();
+    let warm_up = KEY_MESSAGES_MAX.div_ceil(POSTS);
+    for batch in 0..warm_up + KEYED_POSTS / POSTS {
+        if batch == warm_up {
+            counted = KeyedCosts::default();
+        }
+        let payload = channel.encode(&channel.commands());
+        let mut applied = None;
+        counted.allocations += measure(|| applied = Some(channel.apply(&payload))).count_total;
+        counted.reads += channel.rows.reads.take();
+        let (applied, writes) = applied.unwrap();
+        for write in &writes {
+            match write {
+                Write::Put { key, value, .. } => {
+                    counted.puts += 1;
+                    counted.written_bytes += key.len() + value.len();
+                }
+                Write::Delete { .. } => counted.deletes += 1,
+            }
+        }
+        channel.keep(&applied, writes);
+        let Machine::Channel(machine) = &channel.machine else {
+            unreachable!("the group is a channel");
+        };
+        assert!(machine.cached_bytes() <= CACHED_BYTES_MAX);
+        assert!(channel.rows.state.len() <= KEYED_ROWS_MAX);
+    }
+    assert_eq!(
+        counted, EXPECTED_KEYED,
+        "if it is what was meant, write it down"
+    );
 }

@@ -20,7 +20,7 @@ const FORMAT_5: &str = concat!(
 
 /// Three killed nodes at feature level 5, after an erasure: a renamed channel with each kind of change, a trimmed
 /// channel, and a deleted one.
-const LEVEL_5: &str = concat!(
+pub const LEVEL_5: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/tests/it/formats/level-5.tar.gz"
 );
@@ -58,7 +58,7 @@ const NAMES_10: &str = concat!(
     "/tests/it/formats/names-10.tar.gz"
 );
 
-async fn start_from(fixture: &str) -> Cluster {
+pub async fn start_from(fixture: &str) -> Cluster {
     start_nodes_from(3, fixture).await
 }
 

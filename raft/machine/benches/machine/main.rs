@@ -28,10 +28,14 @@ fn codecs(criterion: &mut Criterion) {
 
 /// Applies each batch once, to a channel that already has many batches.
 fn apply(criterion: &mut Criterion) {
-    let mut channel = Channel::new();
+    apply_to(criterion, "apply", Channel::new());
+    apply_to(criterion, "apply_keyed", Channel::keyed());
+}
+
+fn apply_to(criterion: &mut Criterion, name: &str, mut channel: Channel) {
     let mut group = criterion.benchmark_group("batch_of_64");
     group.throughput(Throughput::Elements(POSTS));
-    group.bench_function("apply", |bench| {
+    group.bench_function(name, |bench| {
         // Run sequentially, because each batch continues the previous batch's counters.
         let channel = std::cell::RefCell::new(&mut channel);
         bench.iter_batched(

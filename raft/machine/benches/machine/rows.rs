@@ -1,9 +1,10 @@
 //! An in-memory channel for the benchmarks and the allocation test.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use accord_machine::channel::{Command, Post};
+use accord_machine::channel::{Command, Extended, Extras, Post};
 use accord_machine::{
     Applied, BatchBuilder, EncodedCommand, KEPT_PARTS_MAX, Kind, Machine, Overlay, PartBuilder,
     Row, SessionId, View, ViewError,
@@ -17,8 +18,10 @@ pub const BODY_BYTES: usize = 128;
 
 #[derive(Debug, Default)]
 pub struct Rows {
-    state: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub state: BTreeMap<Vec<u8>, Vec<u8>>,
     index: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The number of lookups and scans.
+    pub reads: Cell<u64>,
 }
 
 impl Rows {
@@ -44,6 +47,7 @@ impl Rows {
 
 impl View for Rows {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError> {
+        self.reads.update(|reads| reads + 1);
         Ok(self.table(table).get(key).cloned())
     }
 
@@ -55,6 +59,7 @@ impl View for Rows {
         order: Order,
         limit: usize,
     ) -> Result<Vec<Row>, ViewError> {
+        self.reads.update(|reads| reads + 1);
         let rows = self.table(table).range::<[u8], _>((from, to));
         let owned = |(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone());
         Ok(match order {
@@ -66,9 +71,11 @@ impl View for Rows {
 
 /// A channel that receives consecutive batches from one session.
 pub struct Channel {
-    machine: Machine,
-    rows: Rows,
+    pub machine: Machine,
+    pub rows: Rows,
     body: String,
+    /// The key of the last post, and those of the next batch. Empty if the posts have no keys.
+    keys: Vec<String>,
     posted: u64,
     log_index: u64,
 }
@@ -80,8 +87,17 @@ impl Channel {
             machine: Machine::load(Kind::Channel, &rows).expect("no rows can be read"),
             rows,
             body: "x".repeat(BODY_BYTES),
+            keys: Vec::new(),
             posted: 0,
             log_index: 0,
+        }
+    }
+
+    /// Returns a channel whose posts each have a key, and follow the one before.
+    pub fn keyed() -> Channel {
+        Channel {
+            keys: keys_after(0),
+            ..Channel::new()
         }
     }
 
@@ -94,9 +110,24 @@ impl Channel {
             expected_head: None,
             reply_to: None,
         };
-        (0..POSTS)
-            .map(|number| Command::Post(post(number)))
-            .collect()
+        if self.keys.is_empty() {
+            return (0..POSTS).map(post).map(Command::Post).collect();
+        }
+        let keyed = self
+            .keys
+            .windows(2)
+            .zip(0..)
+            .map(|(keys, number)| Extended {
+                base: Post {
+                    key: Some(&keys[1]),
+                    ..post(number)
+                },
+                extras: Extras {
+                    follows: (self.posted + number > 0).then_some(&keys[0]),
+                    ..Extras::default()
+                },
+            });
+        keyed.map(Command::ExtendedPost).collect()
     }
 
     /// Encodes the commands as a part, and the part as a batch.
@@ -131,8 +162,16 @@ impl Channel {
         let messages = committed.map_or(0, |committed| committed.messages.len());
         assert_eq!(messages as u64, POSTS, "every post became a message");
         self.posted += POSTS;
+        if !self.keys.is_empty() {
+            self.keys = keys_after(self.posted);
+        }
         for write in writes {
             self.rows.write(write);
         }
     }
+}
+
+fn keys_after(posted: u64) -> Vec<String> {
+    let numbers = posted..=posted + POSTS;
+    numbers.map(|number| format!("{number:030}")).collect()
 }

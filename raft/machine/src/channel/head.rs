@@ -29,8 +29,8 @@ pub struct Head {
     pub seq: u64,
     /// The channel's clock: the highest batch timestamp so far, in Unix milliseconds.
     pub clock_ms: u64,
-    /// A lower bound on the `seq` and timestamp of the oldest stored idempotency key. It avoids a scan when
-    /// no key has expired.
+    /// A lower bound on the `seq` and timestamp of the oldest single idempotency key, if there is one. It
+    /// avoids a scan when no key has expired.
     pub(super) oldest_key: Option<(u64, u64)>,
     /// The number of stored jobs, including ended ones.
     pub(super) jobs: u32,

@@ -3,8 +3,9 @@
 //! | table | key | value |
 //! |---|---|---|
 //! | State | `01` | head |
+//! | State | `01 1b` | the range of packed idempotency keys, see `window/packed.rs` |
 //! | State | `02` node u64 BE | the node's newest session, see `session.rs` |
-//! | State | `03` key hash (16 bytes) | stored result for an idempotency key |
+//! | State | `03` key hash (16 bytes) | stored result for a single idempotency key, see `window.rs` |
 //! | State | `04` seq u64 BE | expiry index: key hash and timestamp, in order of age |
 //! | State | `04` seq u64 BE, id (16 bytes) | expiry index, for a message scheduled when the head was at seq |
 //! | State | `05` due_ms u64 BE, id (16 bytes) | due-time index of scheduled messages: only a version byte |
@@ -28,6 +29,8 @@
 //! | State | `17` | exists after a checked trim: the timestamp of the last trimmed message |
 //! | State | `18` node u64 BE, number u8 | the results of a part, see `session/results.rs` |
 //! | State | `19` | the number of the last copied ban change |
+//! | State | `1b` (seq / 16) u64 BE | a block of packed idempotency keys, see `window/block.rs` |
+//! | State | `1c` generation u64 BE, bucket u8 | the index of those blocks, see `window/index.rs` |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -65,6 +68,8 @@ pub(super) const ORPHAN_EXPIRY_TAG: u8 = 0x16;
 const CHECKED_TRIM_TAG: u8 = 0x17;
 pub(super) const PART_RESULTS_TAG: u8 = 0x18;
 const COPIED_BANS_TAG: u8 = 0x19;
+const KEY_BLOCK_TAG: u8 = 0x1b;
+const KEY_BUCKET_TAG: u8 = 0x1c;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
 pub(super) const MESSAGE_TAGS: [u8; 6] = [
@@ -79,7 +84,7 @@ pub(super) const MESSAGE_TAGS: [u8; 6] = [
 /// The hash of a username and an idempotency key.
 pub(super) type KeyHash = [u8; 16];
 
-/// Whether a key belongs to the Raft layer, the head, a session, the expiry index or the copying of bans. These rows
+/// Whether a key belongs to the Raft layer, the head, a session, an index of keys or the copying of bans. These rows
 /// depend on how commands reached the log, so the logical hash skips them.
 pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
     matches!(
@@ -87,6 +92,7 @@ pub(super) fn is_bookkeeping(key: &[u8]) -> bool {
         Some(
             &(0..=SESSION_TAG
                 | EXPIRY_TAG
+                | KEY_BUCKET_TAG
                 | CHANGE_KEY_EXPIRY_TAG
                 | RESULT_EXPIRY_TAG
                 | PART_RESULTS_TAG
@@ -101,6 +107,20 @@ pub(super) fn head() -> Vec<u8> {
 
 pub(super) fn key_record(key_hash: &KeyHash) -> Vec<u8> {
     tagged(KEY_RECORD_TAG, key_hash)
+}
+
+/// The key of the range of packed keys. It changes with most batches, so it is an inline row.
+pub(super) const KEY_RANGE: [u8; 2] = [HEAD_TAG, KEY_BLOCK_TAG];
+
+/// Returns an array, because each keyed post needs this key.
+pub(super) fn key_block(number: u64) -> [u8; 9] {
+    let mut key = [KEY_BLOCK_TAG; 9];
+    key[1..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+pub(super) fn key_bucket(generation: u64, bucket: u8) -> Vec<u8> {
+    numbered(KEY_BUCKET_TAG, generation, &[bucket])
 }
 
 pub(super) fn ban(user: &str) -> Vec<u8> {
@@ -160,7 +180,8 @@ pub(super) const ALL_JOBS: (Bound<&[u8]>, Bound<&[u8]>) =
 
 #[cfg(feature = "planted-bugs")]
 pub fn is_idempotency_row(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(KEY_RECORD_TAG | EXPIRY_TAG)))
+    let tags = [KEY_RECORD_TAG, EXPIRY_TAG, KEY_BLOCK_TAG, KEY_BUCKET_TAG];
+    key == KEY_RANGE || key.first().is_some_and(|tag| tags.contains(tag))
 }
 
 /// The key range of the expiry index.

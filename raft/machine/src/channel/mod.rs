@@ -47,6 +47,7 @@ use super::session::Sessions;
 use super::{Applied, MachineError, Overlay, View};
 use agenda::Agenda;
 use applying::Applying;
+use window::PackedKeys;
 
 pub use agenda::{
     AgendaSummary, AgentCallRow, JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX,
@@ -83,6 +84,7 @@ pub struct ChannelMachine {
     head: Head,
     sessions: Sessions,
     agenda: Agenda,
+    packed_keys: PackedKeys,
 }
 
 impl ChannelMachine {
@@ -96,6 +98,7 @@ impl ChannelMachine {
             head,
             sessions: Sessions::load(view)?,
             agenda: Agenda::load(view, &head)?,
+            packed_keys: PackedKeys::load(view)?,
         })
     }
 
@@ -109,6 +112,17 @@ impl ChannelMachine {
     #[must_use]
     pub fn agenda_summary(&self) -> AgendaSummary {
         self.agenda.agenda_summary()
+    }
+
+    /// Returns the size of the rows that a busy channel has cached, usually less than 800 KiB.
+    #[must_use]
+    pub fn cached_bytes(&self) -> usize {
+        self.packed_keys.cached_bytes()
+    }
+
+    /// Frees the cached rows. This changes no result.
+    pub fn drop_cache(&mut self) {
+        self.packed_keys.drop_cache();
     }
 
     /// Applies the next entry; see [`super::Machine::apply`].
@@ -127,7 +141,8 @@ impl ChannelMachine {
         let (head, agenda) = (&mut self.head, &mut self.agenda);
         head.clock_ms = head.clock_ms.max(batch.timestamp_ms());
         let mut applying = Applying::new(payload, batch.slots(), head.pos());
-        let mut keys_added = 0;
+        let (packed_keys, packs_keys) = (&mut self.packed_keys, window::packs_keys(&batch));
+        let (mut keys_added, head_before) = (0, head.seq);
         let change_keys_before = head.extension.change_keys.total();
         let mut applied = self
             .sessions
@@ -140,6 +155,8 @@ impl ChannelMachine {
                     head,
                     agenda,
                     batch: &mut applying,
+                    packed_keys,
+                    packs_keys,
                 })?;
                 if head.seq == seq_before {
                     return Ok((response, None));
@@ -154,6 +171,7 @@ impl ChannelMachine {
         applied.cancelled = std::mem::take(&mut applying.cancelled);
 
         window::delete_expired(overlay, head, keys_added)?;
+        packed_keys.finish_batch(overlay, head, head.seq - head_before)?;
         let change_keys_added = head.extension.change_keys.total() - change_keys_before;
         change_keys::delete_expired(
             overlay,

@@ -4,13 +4,22 @@
 //! 100,000 messages. Lookups apply this rule to the row that they find, so results do not depend on when
 //! expired rows are deleted.
 //!
-//! Invariants:
+//! From feature level 11 on, the keys of posts are [packed](PackedKeys). The keys of scheduled messages, and those
+//! of earlier batches, are *single keys* with rows of their own. A lookup searches both kinds.
+//!
+//! Invariants of single keys:
 //! - Each stored key has two rows: its result, keyed by the key's hash, and an expiry row, keyed by the `seq`
 //!   of its message. The clock never goes backwards, so keys expire in the order of their expiry rows.
 //! - A scheduled message has no `seq` yet. Its key ages from the time of scheduling, and its expiry row is
 //!   keyed by the head's `seq` and the message id.
 //! - A batch deletes a bounded number of expired keys. The bound exceeds the number of keys that the batch
 //!   added, so any backlog of expired rows shrinks.
+
+mod block;
+mod index;
+mod packed;
+#[cfg(test)]
+mod packed_tests;
 
 use std::ops::Bound;
 
@@ -20,9 +29,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::Head;
 use super::keys::{self, KeyHash};
-use super::ops::{Command, Extras, Post};
+use super::ops::{Command, Extras, Post, State};
 use super::ops::{PostRejection, Posted, Schedule, Scheduled};
-use crate::{MachineError, Overlay, Response, Row, View, codec};
+use crate::{Batch, MachineError, Overlay, PartRef, Response, Row, View, codec};
+
+pub(super) use packed::PackedKeys;
 
 /// An idempotency key expires when its message reaches this age by the channel's clock.
 pub const KEY_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
@@ -59,6 +70,10 @@ pub(super) struct KeyRecord {
 pub(super) type Fingerprint = [u8; 16];
 
 impl KeyRecord {
+    fn is_live(&self, head: &Head) -> bool {
+        is_live(head, self.seq, self.timestamp_ms)
+    }
+
     /// Returns the key of this record's expiry row.
     fn expiry_key(&self) -> Vec<u8> {
         match self.due_ms {
@@ -153,7 +168,8 @@ pub fn find_stored_response(
     keyed: KeyedRequest,
 ) -> Result<Option<Response>, MachineError> {
     let head = super::head(view)?;
-    Ok(KeyLookup::find(view, &head, keyed)?
+    let mut packed = PackedKeys::load(view)?;
+    Ok(KeyLookup::find(view, &head, &mut packed, keyed)?
         .replay()
         .map(|replay| match replay {
             Replay::Posted(first) => Response::of::<Post<'_>>(&Ok(first)),
@@ -174,40 +190,50 @@ pub(super) enum Replay {
 /// The result of looking up an idempotency key.
 pub(super) struct KeyLookup {
     keyed: KeyedRequest,
-    /// The stored record, even if it has expired: reusing the key must delete the old expiry row.
-    found: Option<KeyRecord>,
-    is_live: bool,
+    /// The key's record, if it is in the window.
+    live: Option<KeyRecord>,
+    /// The record of a single key, even if it has expired: replacing it must delete the old expiry row.
+    single: Option<KeyRecord>,
 }
 
 impl KeyLookup {
     /// Looks up a post's idempotency key, if it has one. `due_ms` is set for a scheduled message.
     pub(super) fn of(
-        view: &dyn View,
-        head: &Head,
+        state: &mut State<'_, '_>,
         post: &Post<'_>,
         due_ms: Option<u64>,
         extras: &Extras<'_>,
     ) -> Result<Option<Self>, MachineError> {
-        let keyed = KeyedRequest::new(post, due_ms, extras);
-        keyed.map(|keyed| Self::find(view, head, keyed)).transpose()
+        KeyedRequest::new(post, due_ms, extras)
+            .map(|keyed| Self::find(state.rows, state.head, state.packed_keys, keyed))
+            .transpose()
     }
 
-    fn find(view: &dyn View, head: &Head, keyed: KeyedRequest) -> Result<Self, MachineError> {
-        let found = match view.get(Table::State, &keys::key_record(&keyed.key_hash))? {
-            Some(row) => Some(KeyRecord::decode(&row)?),
+    fn find(
+        view: &dyn View,
+        head: &Head,
+        packed: &mut PackedKeys,
+        keyed: KeyedRequest,
+    ) -> Result<Self, MachineError> {
+        let row = match head.oldest_key {
+            Some(_) => view.get(Table::State, &keys::key_record(&keyed.key_hash))?,
             None => None,
         };
-        let is_live = found.is_some_and(|found| is_live(head, found.seq, found.timestamp_ms));
+        let single = row.map(|row| KeyRecord::decode(&row)).transpose()?;
+        let live = match single {
+            Some(single) if single.is_live(head) => Some(single),
+            _ => packed.find(view, head, &keyed.key_hash)?,
+        };
         Ok(Self {
             keyed,
-            found,
-            is_live,
+            live,
+            single,
         })
     }
 
     /// Returns the stored result for the key, unless the key is new or has expired.
     pub(super) fn replay(&self) -> Option<Replay> {
-        let first = self.found.filter(|_| self.is_live)?;
+        let first = self.live?;
         if ![self.keyed.fingerprint, CLEARED].contains(&first.fingerprint) {
             return Some(Replay::Conflict);
         }
@@ -230,14 +256,11 @@ impl KeyLookup {
     /// Stores the key for the message that was just posted, or just scheduled for `due_ms`.
     pub(super) fn store(
         &self,
-        overlay: &mut Overlay<'_>,
-        head: &mut Head,
+        state: &mut State<'_, '_>,
         id: [u8; 16],
         due_ms: Option<u64>,
-    ) {
-        if let Some(expired) = self.found {
-            overlay.delete(Table::State, expired.expiry_key());
-        }
+    ) -> Result<(), MachineError> {
+        let (overlay, head) = (&mut *state.rows, &mut *state.head);
         let key_record = KeyRecord {
             seq: head.seq,
             timestamp_ms: head.clock_ms,
@@ -245,6 +268,13 @@ impl KeyLookup {
             fingerprint: self.keyed.fingerprint,
             due_ms,
         };
+        if state.packs_keys && due_ms.is_none() {
+            let key_hash = &self.keyed.key_hash;
+            return state.packed_keys.store(overlay, key_hash, &key_record);
+        }
+        if let Some(expired) = self.single {
+            overlay.delete(Table::State, expired.expiry_key());
+        }
         let expiry = Expiry {
             timestamp_ms: head.clock_ms,
             key_hash: self.keyed.key_hash,
@@ -256,13 +286,20 @@ impl KeyLookup {
         );
         overlay.put(Table::State, key_record.expiry_key(), expiry.encode());
         head.oldest_key.get_or_insert((head.seq, head.clock_ms));
+        Ok(())
     }
+}
+
+/// Returns whether a batch packs its keys. Only parts from feature level 11 on keep results, so a batch that an
+/// older program could apply still writes the rows that it did then.
+pub(super) fn packs_keys(batch: &Batch<'_>) -> bool {
+    let mut headers = batch.parts().iter().filter_map(PartRef::header);
+    headers.any(|header| header.kept_parts > 0)
 }
 
 /// Returns whether a user's post with this idempotency key is stored, and still in the window.
 pub(super) fn is_stored(
-    view: &dyn View,
-    head: &Head,
+    state: &mut State<'_, '_>,
     username: &str,
     key: &str,
 ) -> Result<bool, MachineError> {
@@ -270,11 +307,12 @@ pub(super) fn is_stored(
         key_hash: key_hash(username, key),
         fingerprint: CLEARED,
     };
-    Ok(KeyLookup::find(view, head, keyed)?.is_live)
+    let found = KeyLookup::find(state.rows, state.head, state.packed_keys, keyed)?;
+    Ok(found.live.is_some())
 }
 
-/// Clears the fingerprint in the key of the message `seq`, if it has one. The fingerprint is an unsalted hash, from
-/// which a short text could be guessed. The key remains, so that a retry cannot post the text again.
+/// Clears the fingerprint in the single key of the message `seq`, if it has one. The fingerprint is an unsalted hash,
+/// from which a short text could be guessed. The key remains, so that a retry cannot post the text again.
 pub(super) fn clear_fingerprint(
     overlay: &mut Overlay<'_>,
     seq: u64,
@@ -318,7 +356,7 @@ pub(super) fn delete_budget(added: usize) -> usize {
     DELETE_BUDGET_MIN.max(added * DELETE_BUDGET_PER_KEY)
 }
 
-/// Deletes expired keys, oldest first. Runs at the end of each batch; `added` is the number of its commands
+/// Deletes expired single keys, oldest first. Runs at the end of each batch; `added` is the number of its commands
 /// that had a key.
 pub(super) fn delete_expired(
     overlay: &mut Overlay<'_>,

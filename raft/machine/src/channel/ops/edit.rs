@@ -193,7 +193,11 @@ impl State<'_, '_> {
 
     /// Clears the hash of the posted text from the message's idempotency key, unless that is already done.
     fn forget_fingerprint(&mut self, seq: u64, row: &MessageRow) -> Result<(), MachineError> {
-        if row.edited.is_some() || self.head.oldest_key.is_none() {
+        if row.edited.is_some() {
+            return Ok(());
+        }
+        self.packed_keys.clear_fingerprint(self.rows, seq)?;
+        if self.head.oldest_key.is_none() {
             return Ok(());
         }
         let original = self.original(seq)?;

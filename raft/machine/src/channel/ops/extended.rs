@@ -139,7 +139,7 @@ impl State<'_, '_> {
         extras: &Extras<'_>,
     ) -> Result<Result<(), ExtrasRejection>, MachineError> {
         if let Some(key) = extras.follows
-            && !window::is_stored(self.rows, self.head, username, key)?
+            && !window::is_stored(self, username, key)?
         {
             return Ok(Err(ExtrasRejection::NotStored));
         }

@@ -40,6 +40,7 @@ use super::Head;
 use super::agenda::Agenda;
 use super::applying::Applying;
 use super::message::{Details, Message};
+use super::window::PackedKeys;
 use crate::operation::commands;
 use crate::{ApplyResult, MachineError, Operation, Overlay, Response, Text};
 
@@ -110,6 +111,9 @@ pub struct State<'s, 'v> {
     pub(super) head: &'s mut Head,
     pub(super) agenda: &'s mut Agenda,
     pub(super) batch: &'s mut Applying,
+    pub(super) packed_keys: &'s mut PackedKeys,
+    /// Whether the running batch adds the keys of its posts to `packed_keys`.
+    pub(super) packs_keys: bool,
 }
 
 /// The fields of a message, borrowed from the command that adds it.

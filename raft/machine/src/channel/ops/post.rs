@@ -132,7 +132,7 @@ impl Post<'_> {
         extras: &Extras<'_>,
     ) -> ApplyResult<Self> {
         // Check the key first: a retry must get the first result, although the head has moved since.
-        let slot = KeyLookup::of(state.rows, state.head, self, None, extras)?;
+        let slot = KeyLookup::of(state, self, None, extras)?;
         match slot.as_ref().and_then(KeyLookup::replay) {
             Some(Replay::Posted(first)) => return Ok(Ok(first)),
             Some(Replay::Scheduled(_) | Replay::Conflict) => {
@@ -156,7 +156,7 @@ impl Post<'_> {
         let posted = state.add_message(self.id);
         state.add_extras(self.username, self.body, extras)?;
         if let Some(slot) = slot {
-            slot.store(state.rows, state.head, self.id, None);
+            slot.store(state, self.id, None)?;
         }
         if let Some(call) = call {
             state

@@ -96,13 +96,7 @@ impl Schedule<'_> {
         extras: &Extras<'_>,
         needs_grant: bool,
     ) -> ApplyResult<Self> {
-        let slot = KeyLookup::of(
-            state.rows,
-            state.head,
-            &self.post,
-            Some(self.due_ms),
-            extras,
-        )?;
+        let slot = KeyLookup::of(state, &self.post, Some(self.due_ms), extras)?;
         match slot.as_ref().and_then(KeyLookup::replay) {
             Some(Replay::Scheduled(first)) => return Ok(Ok(first)),
             Some(Replay::Posted(_) | Replay::Conflict) => {
@@ -127,7 +121,7 @@ impl Schedule<'_> {
             needs_grant,
         )?;
         if let Some(slot) = slot {
-            slot.store(state.rows, state.head, self.post.id, Some(self.due_ms));
+            slot.store(state, self.post.id, Some(self.due_ms))?;
         }
         Ok(Ok(scheduled))
     }

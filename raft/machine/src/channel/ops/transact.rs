@@ -125,12 +125,12 @@ impl Transact<'_> {
 
     /// Whether the key was first used with another message. The post's own record tells, because only that one
     /// forgets the hash of a deleted text.
-    fn has_other_message(&self, state: &State<'_, '_>) -> Result<bool, MachineError> {
+    fn has_other_message(&self, state: &mut State<'_, '_>) -> Result<bool, MachineError> {
         let Some(message) = &self.message else {
             return Ok(false);
         };
         let Extended { base, extras } = &message.post;
-        let found = KeyLookup::of(state.rows, state.head, base, None, extras)?;
+        let found = KeyLookup::of(state, base, None, extras)?;
         let first = found.as_ref().and_then(KeyLookup::replay);
         Ok(matches!(first, Some(Replay::Conflict)))
     }
