@@ -34,6 +34,7 @@ type panel struct {
 
 var panels = []panel{
 	{"single-sender", "Single sender", "one write at a time", "writes/s", ackedPerSecond},
+	{"keyed-writes", "Pipelined writes with idempotency keys", "one channel, 256 in flight", "writes/s", ackedPerSecond},
 	{"pipelined-writes", "Pipelined writes", "one channel, 256 in flight", "writes/s", ackedPerSecond},
 	{"cas-256", "Compare-and-set", "256 clients, one key each", "writes/s", ackedPerSecond},
 	{"tls-large-channel", "TLS fan-out", "1,000 subscribers, 10 messages/s", "deliveries/CPU-second", deliveriesPerCPUSecond},

@@ -4,7 +4,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 )
@@ -25,6 +27,8 @@ type Case struct {
 	InFlight int           // of each sender, when it has no rate
 	Every    time.Duration // between the messages of a sender with a rate
 	Readers  int           // on each node; then the time is that until receipt on another one
+	// IsKeyed gives each message a random key, by which the system detects a repeat.
+	IsKeyed bool
 	// IsCompareAndSet makes each write in flight a client that updates its own key.
 	IsCompareAndSet bool
 	// Subscribers makes a fan-out case: one publisher and this many subscribers, over TLS.
@@ -37,6 +41,7 @@ func (c Case) IsFanOut() bool { return c.Subscribers > 0 }
 var allCases = []Case{
 	{Name: "single-sender", Letter: "a", Channels: 1, Senders: 1, InFlight: 1},
 	{Name: "pipelined-writes", Letter: "f", Channels: 1, Senders: 4, InFlight: 64},
+	{Name: "keyed-writes", Letter: "r", Channels: 1, Senders: 4, InFlight: 64, IsKeyed: true},
 	{Name: "pipelined-channels", Letter: "g", Channels: 100, Senders: 1, InFlight: 8},
 	{Name: "small-channel", Letter: "j", Channels: 1, Senders: 1, Every: 2 * time.Millisecond, Readers: 2},
 	{Name: "cas-1", Senders: 1, InFlight: 1, IsCompareAndSet: true},
@@ -54,6 +59,21 @@ type Channel interface {
 	Connect(node int) (func(message []byte) error, error)
 	// Subscribe hears of each message through a node.
 	Subscribe(node int, heard func(message []byte)) error
+}
+
+// KeyedChannel is a Channel that detects repeats.
+type KeyedChannel interface {
+	// ConnectKeyed is like Connect, and each message gets a new key.
+	ConnectKeyed(node int) (func(message []byte) error, error)
+}
+
+// randomKey returns four 32-bit words in base 36, like Accord's JavaScript client.
+func randomKey() string {
+	key := make([]byte, 0, 32)
+	for range 4 {
+		key = append(strconv.AppendUint(key, uint64(rand.Uint32()), 36), '-')
+	}
+	return string(key[:len(key)-1])
 }
 
 // span is the part of a run that counts.
@@ -94,9 +114,13 @@ func (t *tally) done(since time.Time) {
 func load(c Case, channels []Channel, measured time.Duration, processorTime func() (time.Duration, error)) (Result, error) {
 	var senders []func(message []byte) error
 	for i, channel := range channels {
+		connect := channel.Connect
+		if c.IsKeyed {
+			connect = channel.(KeyedChannel).ConnectKeyed
+		}
 		for s := range c.Senders {
 			// The first is on its leader's node, the others go round: of many one in three is.
-			publish, err := channel.Connect((channels[0].Leader() + i + s) % nodes)
+			publish, err := connect((channels[0].Leader() + i + s) % nodes)
 			if err != nil {
 				return Result{}, err
 			}

@@ -4,6 +4,8 @@
 //
 // The peers get what favours them: no socket checks what it receives, and single-sender has no receiver.
 //
+// In keyed-writes, each message has a random key: a nonce in Accord, and Nats-Msg-Id in NATS.
+//
 // The compare-and-set cases run Accord and etcd under the same load generator. Each client updates
 // its own key on the condition that the key still has the version of the client's last write.
 //

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -82,6 +83,20 @@ func (s natsStream) Connect(node int) (func([]byte) error, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), writeWithin)
 		defer cancel()
 		_, err := js.Publish(ctx, s.name, message)
+		return err
+	}, err
+}
+
+// ConnectKeyed sets Nats-Msg-Id. A stream keeps these for two minutes, so none expires in a run.
+func (s natsStream) ConnectKeyed(node int) (func([]byte) error, error) {
+	js, err := s.connect(node)
+	return func(message []byte) error {
+		ctx, cancel := context.WithTimeout(context.Background(), writeWithin)
+		defer cancel()
+		ack, err := js.Publish(ctx, s.name, message, jetstream.WithMsgID(randomKey()))
+		if err == nil && ack.Duplicate {
+			return errors.New("a new key was taken for a repeat")
+		}
 		return err
 	}, err
 }

@@ -47,7 +47,8 @@ func (p Peer) Name() string { return p.name }
 
 func (p Peer) Supports(c Case) bool {
 	_, hasStore := p.kind().(storeKind)
-	return !c.IsFanOut() && (hasStore || !c.IsCompareAndSet)
+	_, hasKeys := p.kind().(*nats)
+	return !c.IsFanOut() && (hasStore || !c.IsCompareAndSet) && (hasKeys || !c.IsKeyed)
 }
 
 func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error) {

@@ -78,7 +78,7 @@ fn changes_are_compared_with_posts() {
 fn a_cluster_with_tls_is_measured() {
     run(120, async {
         // Frames of this size span records.
-        let output = bench(&["--tls", "--bytes", "3000", "f", "j"]).await;
+        let output = bench(&["--tls", "--bytes", "3000", "f", "j", "r"]).await;
         assert!(output.status.success(), "{output:?}");
     });
 }

@@ -53,6 +53,11 @@ pub fn all() -> Vec<Case> {
     };
     let everyday = Workload::new(Crew::talkers(20, 50).at_rate(5.0));
     let pipelined = Workload::new(loud.clone()).measured(5);
+    // From 20,000 messages per second on, the warm-up fills the channel's window of keys.
+    let keyed = Workload {
+        warm_up: Duration::from_secs(5),
+        ..Workload::new(loud.clone().keyed())
+    };
     let changes = |letter, name, about, subject| Case {
         letter,
         name,
@@ -174,6 +179,12 @@ pub fn all() -> Vec<Case> {
             "searches of 16 MiB of text, and posts alone and beside them",
             Subject::Search,
         ),
+        load(
+            'r',
+            "keyed-writes",
+            "pipelined-writes with a nonce on each message, as the client libraries send them",
+            keyed,
+        ),
     ]
 }
 
@@ -232,8 +243,8 @@ mod tests {
     #[test]
     fn cases_are_found_by_letter() {
         let letters = |cases: &[Case]| cases.iter().map(|case| case.letter).collect::<String>();
-        assert_eq!(letters(&all()), "abcdefghijklmnopq");
-        assert_eq!(letters(&named(&[], false)), "abcdefghijlnopq");
+        assert_eq!(letters(&all()), "abcdefghijklmnopqr");
+        assert_eq!(letters(&named(&[], false)), "abcdefghijlnopqr");
         assert_eq!(letters(&named(&['f', 'a', 'z'], true)), "af");
     }
 

@@ -9,6 +9,7 @@ use rustix::io::Errno;
 
 use super::checks::Arrival;
 use super::checks::Seen;
+use super::keyed::Keyed;
 use super::plan::Plan;
 use super::plan::Seating;
 use super::receive::Receive;
@@ -55,6 +56,7 @@ struct Sender {
     /// Number of the next message to be answered: answers come in the order of sends.
     next_answer: u32,
     acked: u32,
+    keyed: Option<Keyed>,
 }
 
 /// What a socket reports at the end.
@@ -78,8 +80,11 @@ impl Connection {
         };
         let path = &seating.channels[channel].path;
         let target = format!("{path}/connect?username=user{user}{receive}");
-        let (stream, cipher, left) =
-            wire::open(&seating.nodes[node], &target, seating.trust.as_ref())?;
+        let open = match crew.is_keyed {
+            true => wire::open_rich,
+            false => wire::open,
+        };
+        let (stream, cipher, left) = open(&seating.nodes[node], &target, seating.trust.as_ref())?;
         let (period_ns, phase_ns) = crew.period_and_phase_ns(channel, user).unwrap_or_default();
         let window = match crew.pace {
             Pace::Closed { window } => Some(window),
@@ -92,6 +97,7 @@ impl Connection {
             next: 0,
             next_answer: 0,
             acked: 0,
+            keyed: crew.is_keyed.then(|| Keyed::new(user as u64)),
         });
         Ok(Connection {
             stream,
@@ -191,7 +197,11 @@ impl Connection {
                 .mask
                 .wrapping_mul(0x0019_660d)
                 .wrapping_add(0x3c6e_f35f);
-            wire::write_text(&mut self.out, self.mask, body);
+            let text = match &mut sender.keyed {
+                Some(keyed) => keyed.frame(body),
+                None => body,
+            };
+            wire::write_text(&mut self.out, self.mask, text);
             sender.next += 1;
             sender.due_ns += sender.period_ns;
         }
@@ -324,6 +334,7 @@ impl Connection {
                     sender.next_answer = sender.next.min(sender.next_answer + 1);
                 }
             }
+            Said::Hello => {}
             Said::Nonsense => tally.faults.odd_frames += 1,
         }
     }

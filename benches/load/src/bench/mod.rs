@@ -16,6 +16,7 @@ mod cluster;
 mod connection;
 mod disk;
 mod figures;
+mod keyed;
 mod load;
 mod plan;
 pub mod product;
@@ -75,6 +76,7 @@ pub struct Options {
     /// edited-page (o)         reads 100 edited messages and 100 unedited ones, 5 s
     /// finished-stream (p)     reads a message of 10,000 appends and a post of that size, 5 s
     /// search (q)              scans 16 MiB of text; post latency alone and beside the search, 5 s each
+    /// keyed-writes (r)        pipelined-writes with nonces, after 5 s of warm-up, so that old ones expire
     #[arg(value_name = "CASE", verbatim_doc_comment, value_parser = cases::parse)]
     cases: Vec<char>,
     /// Comma-separated nodes of a running cluster, as http://HOST:PORT [default: start a temporary cluster]

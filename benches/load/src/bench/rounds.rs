@@ -20,6 +20,7 @@ use super::disk::Disk;
 use super::figures;
 use super::figures::Figures;
 use super::figures::Values;
+use super::keyed;
 use super::load;
 use super::load::Means;
 use super::load::Outcome;
@@ -128,6 +129,10 @@ impl Bench {
                 let outcome = self.load(cluster, load, channels).await?;
                 let seconds = load.measured.as_secs_f64();
                 let values = figures::of_load(&outcome, seconds, has_pids);
+                if keyed::has_unfilled_window(&load.crews[0], &outcome) {
+                    let note = "the warm-up may have been too slow for keys to expire throughout";
+                    self.progress.say(note);
+                }
                 Ok((values, outcome.tally.faults))
             }
             Kind::Beside(load) => {

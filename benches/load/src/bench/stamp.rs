@@ -30,6 +30,8 @@ pub enum Said {
     Message(Stamp),
     /// A message was refused. Answers come in the order of sends, so which one is known.
     Refused,
+    /// The first frame of a rich socket.
+    Hello,
     /// Nothing that a server should have said.
     Nonsense,
 }
@@ -98,6 +100,7 @@ fn understand_json(frame: &[u8]) -> Said {
     let body = value["message"].as_str().unwrap_or_default();
     match (value["type"].as_str(), Stamp::read(body.as_bytes())) {
         (Some("error"), _) => Said::Refused,
+        (Some("hello"), _) => Said::Hello,
         (Some("ack"), Some(stamp)) => Said::Ack(stamp),
         (Some("message"), Some(stamp)) => Said::Message(stamp),
         _ => Said::Nonsense,

@@ -30,6 +30,8 @@ pub struct Crew {
     pub senders: usize,
     /// Senders do not receive.
     pub publish_only: bool,
+    /// Senders use rich sockets, and give each message a nonce.
+    pub is_keyed: bool,
     pub pace: Pace,
 }
 
@@ -53,6 +55,7 @@ impl Crew {
             users,
             senders: users,
             publish_only: false,
+            is_keyed: false,
             pace: Pace::Closed { window: 1 },
         }
     }
@@ -74,6 +77,13 @@ impl Crew {
     pub fn publish_only(self) -> Crew {
         Crew {
             publish_only: true,
+            ..self
+        }
+    }
+
+    pub fn keyed(self) -> Crew {
+        Crew {
+            is_keyed: true,
             ..self
         }
     }
