@@ -360,7 +360,7 @@ fn a_quota_has_golden_bytes_and_ends_with_its_server() {
         };
         Command::UpdateWithQuota(UpdateWithQuota { update, quota })
     };
-    let golden: [&[u8]; 4] = [&[18, 0], &[1; 16], b"\x01\x01k\0\0\0\0", &[1, 200, 0, 1, 9]];
+    let golden: [&[u8]; 4] = [&[19, 0], &[1; 16], b"\x01\x01k\0\0\0\0", &[1, 200, 0, 1, 9]];
     assert_eq!(codec::encode(&set(SERVER, None)), golden.concat());
     assert_eq!(directory.ask(&[set(CHANNEL, None)]), [Response::Malformed]);
     for _ in 0..2 {
