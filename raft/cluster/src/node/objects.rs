@@ -26,7 +26,12 @@ impl Node {
     pub async fn catch_up_directory(&self, consistency: Consistency) -> Result<(), ReadError> {
         let directory = self.groups().directory();
         let caught_up = directory.caught_up(consistency).await;
-        if matches!(caught_up, Err(ReadError::NoLeader)) {
+        // A slow leader fails the reads of all nodes. Sending their clients elsewhere would only add load.
+        if caught_up.is_err()
+            && directory
+                .open_replica()
+                .is_some_and(|it| it.is_behind_a_read())
+        {
             self.ctx().directory_lag.suspect();
         }
         caught_up.map(drop)

@@ -40,6 +40,8 @@ pub(crate) struct Replica {
     /// The length of the log when the replica opened. Set to 0 once the commit index has been requested from
     /// the leader.
     opened_length: AtomicU64,
+    /// The length of the log that the newest linearizable read has to see.
+    read_length: AtomicU64,
     /// The index that the log must reach before the replica votes, if a move has admitted it.
     admission_index: Option<u64>,
     /// Set when the replica stops because it has moved to another node.
@@ -56,6 +58,7 @@ impl Replica {
         let last = consensus.group().log_state().last;
         Replica {
             opened_length: AtomicU64::new(last.map_or(0, |last| last.index + 1)),
+            read_length: AtomicU64::new(0),
             consensus,
             tap,
             rows,
@@ -78,6 +81,12 @@ impl Replica {
     fn may_lack_commit_index(&self) -> bool {
         let next = self.consensus.computed_next().load(Ordering::Acquire);
         next < self.opened_length.load(Ordering::Relaxed) && self.may_follow_fast_path()
+    }
+
+    /// Whether the leader has confirmed a read that needs entries which this replica has not applied.
+    pub(crate) fn is_behind_a_read(&self) -> bool {
+        let next = self.consensus.computed_next().load(Ordering::Acquire);
+        next < self.read_length.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_released(&self) {
@@ -241,6 +250,7 @@ impl GroupHandle {
             };
             let index = replica.reads.index(run).await?;
             wanted = wanted.max(index + 1);
+            replica.read_length.fetch_max(wanted, Ordering::Relaxed);
         } else {
             self.recover_commit_index(&replica);
         }
