@@ -92,7 +92,7 @@ pub async fn mark_read(
 ) -> Result<StatusCode, Problem> {
     let user = members::acting_user(&app, &caller, scope).await?;
     let members = Members::of(&app, ids.server, ids.channel).await?;
-    members.mark_read(&user, seq).await?;
+    members.mark_read(caller.share(scope), &user, seq).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::ReadError;
+use accord_raft::Share;
 use accord_raft::Visibility;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
 use accord_raft::machine::directory::RuleRejection;
@@ -13,7 +14,6 @@ use accord_raft::machine::directory::members::RELATIONS_MAX;
 use accord_raft::machine::directory::rules::List;
 use accord_raft::names::Username;
 use axum::http::StatusCode;
-use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use super::app::App;
@@ -30,9 +30,6 @@ use crate::protocol::problem::Subject;
 
 /// The maximum number of users in a direct conversation, including the one who opens it.
 pub const DIRECT_USERS_MAX: usize = 10;
-
-/// Limits this node's read marks in flight, so that they leave room for other changes to the directory.
-static MARKS: Semaphore = Semaphore::const_new(1_024);
 
 const DIRECT_CONVERSATION: Kind = Kind::new(
     "direct-conversation",
@@ -165,9 +162,9 @@ impl<'a> Members<'a> {
     }
 
     /// Advances a member's read mark, at most to the head. A user who is not a member has no mark.
-    pub async fn mark_read(&self, user: &Username, seq: u64) -> Result<(), Problem> {
+    pub async fn mark_read(&self, share: Share, user: &Username, seq: u64) -> Result<(), Problem> {
         let busy = || Problem::of_write(accord_raft::WriteError::Busy, RetryAdvice::Idempotent);
-        let _slot = MARKS.try_acquire().map_err(|_| busy())?;
+        let _slot = self.app.pools.marks.try_take(share, 1).ok_or_else(busy)?;
         match self.next_mark(user, seq).await? {
             NextMark::Higher(seq) => self.change(user, Change::Read { seq }).await,
             NextMark::Stored(_) => Ok(()),

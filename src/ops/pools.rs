@@ -1,4 +1,4 @@
-//! The node's resources for clients that servers and users share fairly (docs/adr/0050). The cluster owns the others:
+//! The node's resources for clients that servers and users share fairly (docs/adr/0049). The cluster owns the others:
 //! see [`Node::pools`](accord_raft::Node::pools).
 
 use std::sync::Arc;
@@ -18,6 +18,8 @@ const JOINS_MAX: usize = 64;
 /// The number of changes to the directory that this node has in flight. Every node applies them one after another,
 /// and a check of rights may have to wait for that.
 const DIRECTORY_WRITES_MAX: usize = 128;
+/// The number of read marks that wait for their commit in HTTP requests. Earlier clients send one a second.
+const MARKS_MAX: usize = 1_024;
 /// The number of event streams that one user can open: half of the limit on HTTP connections.
 const EVENT_STREAMS_MAX: usize = 2_048;
 
@@ -30,6 +32,7 @@ pub struct Pools {
     pub joined: Arc<Pool>,
     pub event_streams: Arc<Pool>,
     pub directory_writes: Arc<Pool>,
+    pub marks: Arc<Pool>,
     /// The bytes of large request bodies. They count as commands too, and this pool keeps slow uploads from taking all
     /// the memory for those.
     pub uploads: Arc<Pool>,
@@ -43,6 +46,7 @@ impl Pools {
             joined: Pool::new(memory.joins),
             event_streams: Pool::new(capacity_for_one_user(EVENT_STREAMS_MAX)),
             directory_writes: Pool::new(DIRECTORY_WRITES_MAX),
+            marks: Pool::new(MARKS_MAX),
             uploads: Pool::new(memory.store.commands / 2),
         }
     }
@@ -55,6 +59,7 @@ impl Pools {
             ("joined", &self.joined),
             ("event_streams", &self.event_streams),
             ("directory_writes", &self.directory_writes),
+            ("marks", &self.marks),
             ("uploads", &self.uploads),
         ];
         pools.into_iter().map(|(name, pool)| (name, pool.usage()))

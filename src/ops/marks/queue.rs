@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A mark has at most one waiter for each socket.
-//! - A server gets room only while it holds less than is free, so it cannot fill more than half of the queue.
+//! - Servers and users share the memory by the rule of every pool.
 
 use std::collections::BTreeMap;
 use std::collections::HashMap;
@@ -10,13 +10,16 @@ use std::sync::Arc;
 
 use accord_raft::Channel;
 use accord_raft::ChannelEra;
+use accord_raft::Ledger;
+use accord_raft::Share;
 use accord_raft::names::Username;
 
 use super::inbox::Inbox;
 use crate::access::rights::Id;
 
-/// The limit of the queue's memory. One server's half holds about 25,000 marks, half a node's sockets.
-const BYTES_MAX: usize = 16 << 20;
+/// The limit of the queue's memory. It holds about 25,000 marks, half a node's sockets, and a round in progress
+/// holds as many again.
+const BYTES_MAX: usize = 8 << 20;
 /// The maximum number of one user's waiters in a server: all channels of one socket.
 const USER_WAITERS_MAX: usize = 1_000;
 /// The memory of a mark, without its strings.
@@ -37,10 +40,20 @@ pub(super) struct Mark {
     pub(super) waiters: Vec<Waiter>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Queue {
     servers: BTreeMap<Id, Server>,
-    bytes: usize,
+    /// Nothing is released, because a round takes the whole queue.
+    memory: Ledger<()>,
+}
+
+impl Default for Queue {
+    fn default() -> Queue {
+        Queue {
+            servers: BTreeMap::new(),
+            memory: Ledger::new(BYTES_MAX),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +61,6 @@ struct Server {
     /// By channel and user.
     marks: BTreeMap<(Id, Username), Mark>,
     waiters_by_user: HashMap<Username, usize>,
-    bytes: usize,
 }
 
 impl Queue {
@@ -67,15 +79,15 @@ impl Queue {
         let strings = 2 * user.as_str().len() + new.nonce.as_ref().map_or(0, String::len);
         let bytes = MARK_BYTES + strings;
         let waiters = server.waiters_by_user.get(user).copied().unwrap_or(0);
-        if waiters >= USER_WAITERS_MAX || server.bytes + bytes > BYTES_MAX - self.bytes {
+        let share = Share::of_server(Some(&channel.server)).with_user(user.as_str());
+        if waiters >= USER_WAITERS_MAX || !self.memory.allows(share, 0, bytes) {
             if server.marks.is_empty() {
                 self.servers.remove(&channel.server);
             }
             return false;
         }
         server.waiters_by_user.insert(user.clone(), waiters + 1);
-        server.bytes += bytes;
-        self.bytes += bytes;
+        self.memory.resize(share, 0, bytes);
         let mark = server.marks.entry(key).or_insert_with(|| Mark {
             channel: Arc::clone(channel),
             waiters: Vec::with_capacity(1),
@@ -147,9 +159,9 @@ mod tests {
         for server in 1..=3 {
             let fits = |user: &usize| push(&mut queue, &inbox, (server, 1), &user.to_string(), 1);
             let accepted = (0..100_000).take_while(fits).count();
-            assert!((1_000..BYTES_MAX / 2 / MARK_BYTES).contains(&accepted));
+            assert!((100..BYTES_MAX / MARK_BYTES).contains(&accepted));
         }
-        assert!(queue.bytes < BYTES_MAX);
+        assert!(queue.memory.taken() < BYTES_MAX);
         assert!(push(&mut queue, &inbox, (1, 1), "0", 2), "merging is free");
         assert!(push(&mut queue, &inbox, (4, 1), "ada", 1));
         assert_eq!(queue.into_marks()[0].0.as_str(), "ada");

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 
-use accord_raft::Permit;
 use accord_raft::Channel;
+use accord_raft::Permit;
 use bytes::Bytes;
 use uuid::Uuid;
 

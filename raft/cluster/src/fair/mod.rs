@@ -1,4 +1,4 @@
-//! Fair shares of a node's resources: first between servers, then between the users of a server (docs/adr/0050).
+//! Fair shares of a node's resources: first between servers, then between the users of a server (docs/adr/0049).
 //!
 //! [`Ledger`] holds the rules, and has no I/O. [`Pool`] adds a lock, waiting, and permits that release on drop.
 

@@ -22,7 +22,7 @@ const BYTES_MAX: usize = BATCH_MAX * 64;
 pub(crate) struct UpdateWatches;
 
 impl Request for UpdateWatches {
-    const KIND: u8 = 48;
+    const KIND: u8 = 47;
     const LEVEL: u32 = WATCH_LEVEL;
     type Body = Bincode<WatchUpdate, BYTES_MAX>;
     type Response = Empty;
@@ -32,7 +32,7 @@ impl Request for UpdateWatches {
 pub(crate) struct PollWatches;
 
 impl Request for PollWatches {
-    const KIND: u8 = 49;
+    const KIND: u8 = 48;
     const LEVEL: u32 = WATCH_LEVEL;
     type Body = Number;
     type Response = Bincode<Vec<WatchId>, BYTES_MAX>;
