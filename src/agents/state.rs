@@ -20,7 +20,7 @@ pub struct SentState {
     /// The position of the last state change.
     pub pos: Pos,
     /// Covers this copy and the one in the request.
-    _memory: Permit,
+    pub memory: Permit,
 }
 
 /// The transaction in a service's reply.
@@ -57,7 +57,7 @@ impl SentState {
                 last_error.as_deref(),
             ),
             pos: snapshot.changed_at,
-            _memory: memory.permit,
+            memory: memory.permit,
         })
     }
 }

@@ -12,9 +12,8 @@ use crate::config::memory::MemoryLimits;
 /// The number of reads that start in one pass of the scheduler. A page of history takes up to 0.3 ms, so they delay
 /// other tasks by a few milliseconds at most.
 const READS_MAX: usize = 16;
-/// The number of joins that run at once. More would only lengthen the scheduler's queue, in which the cluster's own
-/// checks wait too.
-const JOINS_MAX: usize = 64;
+/// The number of joins in flight. A running join uses several kilobytes, a queued one far less.
+const JOINS_MAX: usize = 1_024;
 /// The number of changes to the directory that this node has in flight. Every node applies them one after another,
 /// and a check of rights may have to wait for that.
 const DIRECTORY_WRITES_MAX: usize = 128;
@@ -24,9 +23,9 @@ const MARKS_MAX: usize = 1_024;
 const EVENT_STREAMS_MAX: usize = 2_048;
 
 pub struct Pools {
-    /// Paces reads, upgrades to a WebSocket, and the pages of replays.
+    /// Paces reads, upgrades to a WebSocket, joins, and the pages of replays.
     pub reads: Arc<Pool>,
-    /// Paces the joins of multiplexed sockets.
+    /// The running joins of multiplexed sockets.
     pub joins: Arc<Pool>,
     /// The channels that multiplexed sockets have joined, or watch for unread counts.
     pub joined: Arc<Pool>,

@@ -188,7 +188,7 @@ impl Schedule<'_> {
                 bytes += message.body.len() + message.data.as_ref().map_or(0, String::len);
                 own.push(message);
             }
-            if !memory.resize_or_refuse(bytes) {
+            if own.len() > PER_USER_MAX && !memory.resize_or_refuse(bytes) {
                 return Err(ReadError::Busy);
             }
             // The limit of a user is checked by counting one page.

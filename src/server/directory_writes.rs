@@ -23,8 +23,18 @@ const SINGLE_BYTES_MAX: usize = 128;
 /// A longer body usually lists members, and each of those is a change of its own. This is the size of one.
 const MEMBER_BYTES: usize = 32;
 
-pub async fn take_turn(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    let members = body_bytes(&app, request.body()).saturating_sub(SINGLE_BYTES_MAX) / MEMBER_BYTES;
+pub async fn take_turn(State(app): State<Arc<App>>, mut request: Request, next: Next) -> Response {
+    let mut members = 0;
+    // A slow upload must not hold a large part of the pool, and a body may not declare its length.
+    if body_bytes(&app, request.body()) > SINGLE_BYTES_MAX {
+        match extract::read_body(&app, std::mem::take(request.body_mut())).await {
+            Ok(bytes) => {
+                members = bytes.len().saturating_sub(SINGLE_BYTES_MAX) / MEMBER_BYTES;
+                *request.body_mut() = bytes.into();
+            }
+            Err(error) => return Problem::from(error).into_response(),
+        }
+    }
     let (pool, share) = (
         &app.pools.directory_writes,
         shares::of(request.extensions()),

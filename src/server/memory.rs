@@ -61,7 +61,7 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
             }
         },
     };
-    if is_read {
+    if request.method().is_safe() {
         drop(app.pools.reads.turn(share).await);
     }
     let response = next.run(request).await;

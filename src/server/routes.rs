@@ -163,11 +163,11 @@ impl Routes<'_> {
         // Exempt `/api/cluster` and the paths outside the API, because operators need them on a node that is
         // out of memory.
         if path.starts_with("/api/") && !path.starts_with("/api/cluster") {
-            route = route.route_layer(from_fn_with_state(app.clone(), memory::reserve_memory));
             if writes_directory {
                 let layer = from_fn_with_state(app.clone(), directory_writes::take_turn);
                 route = route.route_layer(layer);
             }
+            route = route.route_layer(from_fn_with_state(app.clone(), memory::reserve_memory));
         }
         let guard = from_fn_with_state((app.clone(), need, inputs), guard::guard);
         Routes(app, router.route(path, route.route_layer(guard)))

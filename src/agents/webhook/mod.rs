@@ -160,10 +160,13 @@ impl Webhook {
         partial: &Partial,
     ) -> Result<Option<ProposedTransaction>, Failure> {
         let body = request(&self.config, question, state.as_ref().map(|it| &*it.json));
-        let (id, state_at) = match state {
-            Some(state) => (state.key, Some(state.pos)),
-            None => (question.job.to_string(), None),
+        let (id, state_at, mut memory) = match state {
+            Some(state) => (state.key, Some(state.pos), Some(state.memory)),
+            None => (question.job.to_string(), None, None),
         };
+        if let Some(memory) = &mut memory {
+            memory.force_resize(body.len());
+        }
         let since = now().duration_since(SystemTime::UNIX_EPOCH);
         let unix_s = since.unwrap_or_default().as_secs();
         let secret = self.secret.expose();
@@ -183,6 +186,7 @@ impl Webhook {
         ];
         let (endpoint, timeouts) = (&self.config.endpoint, &self.config.timeouts);
         let mut response = client.post(link, endpoint, timeouts, headers, body).await?;
+        drop(memory);
         let media = MediaType::of(&response.media_type())?;
         let body = response.read_to_end(RESPONSE_BYTES_MAX).await?;
         let text = reply(&body, media)?;

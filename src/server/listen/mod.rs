@@ -33,6 +33,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 
 use self::slots::Occupant;
 use self::slots::Slots;
@@ -59,6 +60,8 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The TLS handshake timeout.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+/// The time for which a handshake keeps its slot while others are free. A crowd that reconnects makes handshakes slow.
+const HANDSHAKE_SLOW: Duration = Duration::from_secs(5);
 const NOT_TLS: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
     This port requires TLS: use https:// or wss://.\n";
@@ -96,7 +99,7 @@ async fn accept(listener: &TcpListener, slots: &Slots, app: &Arc<App>, router: &
                 let (app, router) = (app.clone(), router.clone());
                 let (free, occupant) = (slots.free.clone(), slots.enter());
                 tokio::spawn(async move {
-                    if let Some(stream) = handshake(tcp, &app, &occupant).await {
+                    if let Some(stream) = handshake(tcp, &app, &occupant, &free).await {
                         let _open = app.open.enter();
                         match is_http2(&stream) {
                             // Boxed, so that an HTTP/1.1 connection does not pay for the larger state.
@@ -124,7 +127,12 @@ async fn accept(listener: &TcpListener, slots: &Slots, app: &Arc<App>, router: &
 }
 
 /// Performs the TLS handshake if the port uses TLS. Returns `None` if the connection should be closed.
-async fn handshake(tcp: TcpStream, app: &App, occupant: &Occupant) -> Option<Stream> {
+async fn handshake(
+    tcp: TcpStream,
+    app: &App,
+    occupant: &Occupant,
+    free: &Semaphore,
+) -> Option<Stream> {
     // Disable Nagle's algorithm, which would only delay small, complete frames. If this fails, the
     // connection is already closing.
     let _ = tcp.set_nodelay(true);
@@ -148,6 +156,8 @@ async fn handshake(tcp: TcpStream, app: &App, occupant: &Occupant) -> Option<Str
             encrypted => Ok(encrypted),
         }
     };
+    let began = tokio::time::Instant::now();
+    let may_close = || free.available_permits() == 0 || began.elapsed() >= HANDSHAKE_SLOW;
     let error = tokio::select! {
         done = tokio::time::timeout(HANDSHAKE_MAX, handshake) => match done {
             Ok(Ok(stream)) => return Some(stream),
@@ -156,7 +166,7 @@ async fn handshake(tcp: TcpStream, app: &App, occupant: &Occupant) -> Option<Str
             Ok(Err(error)) => error,
             Err(late) => late.into(),
         },
-        () = occupant.slot_wanted() => return None,
+        () = occupant.slot_wanted(may_close) => return None,
     };
     app.counters.http_rejected_tls.one();
     tracing::debug!(%error, "TLS handshake with a client failed");
@@ -208,17 +218,9 @@ async fn wait_to_close(app: &App, occupant: Arc<Occupant>, may_close: impl Fn() 
         // This cannot fail while the node runs. Drop the result immediately, because it holds a read lock.
         let _ = phase.wait_for(|phase| *phase >= Phase::Closing).await;
     };
-    let unused = async {
-        loop {
-            occupant.slot_wanted().await;
-            if may_close() {
-                return;
-            }
-        }
-    };
     tokio::select! {
         () = stopping => {}
-        () = unused => {}
+        () = occupant.slot_wanted(may_close) => {}
     }
 }
 

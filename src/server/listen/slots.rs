@@ -41,9 +41,14 @@ pub struct Occupant {
 }
 
 impl Occupant {
-    /// Waits until the connection is idle and its slot is needed.
-    pub async fn slot_wanted(&self) {
-        self.slot_wanted.notified().await;
+    /// Waits until the connection is idle, its slot is needed, and `may_close` agrees.
+    pub async fn slot_wanted(&self, may_close: impl Fn() -> bool) {
+        loop {
+            self.slot_wanted.notified().await;
+            if may_close() {
+                return;
+            }
+        }
     }
 }
 
@@ -120,9 +125,9 @@ mod tests {
             active.1.client.record_activity();
             let slot = slots.take().now_or_never().expect("a slot is free");
             idle.push((slot, slots.enter()));
-            idle.retain(|(_, occupant)| occupant.slot_wanted().now_or_never().is_none());
+            idle.retain(|(_, occupant)| occupant.slot_wanted(|| true).now_or_never().is_none());
         }
-        assert!(active.1.slot_wanted().now_or_never().is_none());
+        assert!(active.1.slot_wanted(|| true).now_or_never().is_none());
         assert!(
             idle.len() >= 50,
             "only {} connections were kept",

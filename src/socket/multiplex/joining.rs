@@ -38,9 +38,9 @@ use crate::protocol::request::Request;
 use crate::protocol::resume::Resume;
 use crate::socket::sender::Sender;
 
-/// The time after which a join releases its turn. Such a join is probably waiting for a leader or a distant node, and
+/// The time after which a join releases its turn. Such a join is probably waiting for a leader, and
 /// continues without blocking other joins.
-const PERMIT_HOLD_MAX: Duration = Duration::from_millis(50);
+const PERMIT_HOLD_MAX: Duration = Duration::from_millis(500);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The memory limit for the deferred frames of one socket.
 const DEFERRED_BYTES_MAX: usize = 2 << 20;
@@ -129,7 +129,8 @@ impl Joining {
         let username = sender.username.clone();
         self.deferred.insert(join.channel, Vec::new());
         self.tasks.spawn(async move {
-            let turn = app.pools.joins.turn(share).await;
+            let turn = app.pools.joins.take(share, 1).await;
+            drop(app.pools.reads.turn(share).await);
             let outcome =
                 Box::pin(run_with_timeout(turn, join.run(&app, &caller, &username))).await;
             FinishedJoin {

@@ -2,7 +2,8 @@
 //!
 //! The *weight* of a request is what its server and its user would hold together if it were granted. A request fits
 //! if its weight is at most [`WEIGHT_PER_FREE`] times the capacity that would remain. The lightest request is granted
-//! first, and equal ones take turns.
+//! first, and equal ones take turns. For that order, an amount counts only up to a small part of the pool. A large
+//! request therefore gets ahead of any server that holds more than that part.
 //!
 //! So one user can take 4/5 of an idle pool, and one server 8/9. Each further busy server leaves a smaller reserve,
 //! and only a share that holds little can use it. A queue alone would not be enough, because a holder can be slow.
@@ -19,6 +20,8 @@ use super::Share;
 
 /// A higher factor wastes less of a pool, and leaves less for a server that arrives late.
 const WEIGHT_PER_FREE: usize = 8;
+/// An amount adds at most this fraction of the capacity to the rank of its request.
+const RANK_DIVISOR: usize = 16;
 
 /// Returns the capacity of which a single user can take `amount` units.
 #[must_use]
@@ -60,8 +63,16 @@ struct Server<T> {
 struct User<T> {
     held: usize,
     turn: u64,
-    /// The amounts and payloads of the waiting requests, by ticket number.
-    queue: BTreeMap<u64, (usize, T)>,
+    /// By ticket number.
+    queue: BTreeMap<u64, Request<T>>,
+}
+
+#[derive(Debug)]
+struct Request<T> {
+    amount: usize,
+    /// The amount's part of the rank.
+    weight: usize,
+    payload: T,
 }
 
 /// The place of a server or a user in the queue.
@@ -125,9 +136,8 @@ impl<T> Ledger<T> {
         let held = self.servers.get(&share.server).map_or(0, |server| {
             server.held + server.users.get(&share.user).map_or(0, |user| user.held)
         });
-        let weight = held + 2 * more;
-        more == 0
-            || self.fits(weight, more) && self.order.first().is_none_or(|it| weight < it.weight)
+        let is_first = |rank: &Rank| held + self.rank_weight(more) < rank.weight;
+        more == 0 || self.fits(held, more) && self.order.first().is_none_or(is_first)
     }
 
     /// Changes one of a share's holdings, even if the limit does not allow it. A new holding starts from zero.
@@ -140,14 +150,19 @@ impl<T> Ledger<T> {
     pub fn enqueue(&mut self, share: Share, amount: usize, payload: T) -> Ticket {
         // `update` advances the clock.
         let (number, amount) = (self.clock, self.charge(amount));
-        self.update(share, |user| user.queue.insert(number, (amount, payload)));
+        let request = Request {
+            amount,
+            weight: self.rank_weight(amount),
+            payload,
+        };
+        self.update(share, |user| user.queue.insert(number, request));
         Ticket { share, number }
     }
 
     /// Removes a request from the queue. Returns `None` if it has been granted.
     pub fn cancel(&mut self, ticket: Ticket) -> Option<T> {
         let removed = self.update(ticket.share, |user| user.queue.remove(&ticket.number));
-        removed.map(|(_, payload)| payload)
+        removed.map(|request| request.payload)
     }
 
     /// Returns the share whose request [`Ledger::grant`] would grant.
@@ -155,21 +170,23 @@ impl<T> Ledger<T> {
     pub fn next_share(&self) -> Option<Share> {
         let rank = self.order.first()?;
         let server = self.servers.get(&rank.id)?;
-        let user = server.order.first()?.id;
-        let (_, (amount, _)) = server.users.get(&user)?.queue.first_key_value()?;
-        self.fits(rank.weight, *amount).then_some(Share {
-            server: rank.id,
-            user,
-        })
+        let id = server.order.first()?.id;
+        let user = server.users.get(&id)?;
+        let (_, request) = user.queue.first_key_value()?;
+        self.fits(server.held + user.held, request.amount)
+            .then_some(Share {
+                server: rank.id,
+                user: id,
+            })
     }
 
     /// Grants the lightest request if it fits, and returns its payload. Heavier requests wait behind it, or a stream
     /// of small ones could starve it.
     pub fn grant(&mut self) -> Option<T> {
         self.update(self.next_share()?, |user| {
-            let (_, (amount, payload)) = user.queue.pop_first()?;
-            user.held += amount;
-            Some(payload)
+            let (_, request) = user.queue.pop_first()?;
+            user.held += request.amount;
+            Some(request.payload)
         })
     }
 
@@ -178,10 +195,15 @@ impl<T> Ledger<T> {
         amount.min(self.capacity.div_ceil(2))
     }
 
-    /// The added unit lets a pool of a few units fill completely.
-    fn fits(&self, weight: usize, amount: usize) -> bool {
+    /// `held` is the sum for the server and the user, and the amount counts for both. The added unit lets a pool of a
+    /// few units fill completely.
+    fn fits(&self, held: usize, amount: usize) -> bool {
         let left = self.capacity.checked_sub(self.taken + amount);
-        left.is_some_and(|left| weight <= WEIGHT_PER_FREE.saturating_mul(left + 1))
+        left.is_some_and(|left| held + 2 * amount <= WEIGHT_PER_FREE.saturating_mul(left + 1))
+    }
+
+    fn rank_weight(&self, amount: usize) -> usize {
+        (2 * amount).min(self.capacity.div_ceil(RANK_DIVISOR))
     }
 
     /// Changes a user's account, and updates the totals and the ranks that depend on it.
@@ -255,10 +277,9 @@ impl<T> Server<T> {
 
 impl<T> User<T> {
     fn rank(&self, id: u64) -> Option<Rank> {
-        let (_, (amount, _)) = self.queue.first_key_value()?;
+        let (_, request) = self.queue.first_key_value()?;
         Some(Rank {
-            // The amount counts for the server and for the user.
-            weight: self.held + 2 * amount,
+            weight: self.held + request.weight,
             turn: self.turn,
             id,
         })
@@ -317,17 +338,18 @@ mod tests {
 
     #[test]
     fn small_requests_of_a_heavy_share_do_not_starve_a_large_one_of_a_light_share() {
-        let mut ledger = Ledger::new(1_000);
-        let held = fill(&mut ledger, 10, |user| share(1, user));
-        ledger.enqueue(share(2, 1), 200, ());
-        for user in 0..held as u64 / 10 {
-            ledger.resize(share(1, user), 10, 0);
-            if ledger.grant().is_some() {
-                return;
-            }
-            assert!(!ledger.allows(share(1, user), 0, 10));
+        for large in [200, 500, 5_000] {
+            let mut ledger = Ledger::new(1_000);
+            let users = fill(&mut ledger, 10, |user| share(1, user)) as u64 / 10;
+            ledger.enqueue(share(2, 1), large, ());
+            let is_granted = (0..users).any(|user| {
+                assert!(!ledger.allows(share(1, users), 0, 10));
+                assert!(ledger.allows(share(3, 1), 0, 10), "a light share passes");
+                ledger.resize(share(1, user), 10, 0);
+                ledger.grant().is_some()
+            });
+            assert!(is_granted, "{large}");
         }
-        panic!("the request was never granted");
     }
 
     #[test]

@@ -17,6 +17,7 @@ use accord_machine::channel::PageLimit;
 use accord_machine::channel::StateSnapshot;
 use accord_runtime::TimeSlice;
 use accord_storage::Order;
+use tokio::time::Instant;
 
 use crate::api::Messages;
 use crate::api::Query;
@@ -36,7 +37,7 @@ const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// thread has one such read at a time that is not counted.
 const SMALL_BYTES: usize = 256 * 1024;
 /// The factor by which a read's limit grows when a page turns out to be larger.
-const GROWTH: usize = 4;
+const GROWTH: usize = 2;
 /// A text is in memory twice while it is encoded for a client.
 const COPIES: usize = 2;
 /// The memory that a message, a change or a key needs besides its text, including its JSON fields.
@@ -56,7 +57,7 @@ pub(crate) struct ReadPools {
 pub struct ReadMemory {
     /// A permit of [`Node::responses`](crate::Node::responses).
     pub permit: Permit,
-    /// The maximum wait for memory. Without one, the caller must limit the number of waiting reads.
+    /// The time for which the read may still wait for memory. Without a limit, the caller must limit the number of waiting reads.
     pub wait_max: Option<Duration>,
 }
 
@@ -84,14 +85,14 @@ impl ReadMemory {
     pub(crate) async fn wait_for(&mut self, bytes: usize) -> Result<(), ReadError> {
         // The margin lets the next attempt succeed although the channel has grown meanwhile.
         let bytes = bytes + bytes / 16;
-        match self.wait_max {
-            Some(wait_max) if !self.permit.resize_within(bytes, wait_max).await => {
-                return Err(ReadError::Busy);
-            }
-            Some(_) => {}
-            None => self.permit.resize(bytes).await,
-        }
-        Ok(())
+        let Some(wait_max) = &mut self.wait_max else {
+            self.permit.resize(bytes).await;
+            return Ok(());
+        };
+        let since = Instant::now();
+        let is_granted = self.permit.resize_within(bytes, *wait_max).await;
+        *wait_max = wait_max.saturating_sub(since.elapsed());
+        is_granted.then_some(()).ok_or(ReadError::Busy)
     }
 }
 

@@ -231,7 +231,8 @@ impl Node {
 
     /// Returns the usage of the pools that the cluster owns, by name.
     pub fn pools(&self) -> impl Iterator<Item = (&'static str, PoolUsage)> + use<> {
-        self.groups().pools().into_iter()
+        let repeats = ("quota_repeats", self.services().usage.repeats.usage());
+        self.groups().pools().into_iter().chain([repeats])
     }
 
     async fn try_query(

@@ -23,6 +23,7 @@ use crate::api::WriteError;
 use crate::api::storage_error;
 use crate::controllers::usage::Question;
 use crate::controllers::usage::survey;
+use crate::fair::Share;
 use crate::groups::group::outbox::CommandOutcome;
 use crate::rpc::agenda::AgendaQuery;
 use crate::rpc::agenda::QueryResult;
@@ -99,14 +100,22 @@ impl Node {
     ) -> Result<CommandOutcome, WriteError> {
         let repeat = command.decode::<Command<'_>>().and_then(|it| it.repeat());
         let query = AgendaQuery::IsKnown(repeat.ok_or_else(|| self.refuse(exceeded))?);
-        let found = self.agenda(&channel, Consistency::Linearizable, query);
-        match found.await {
+        let (usage, share) = (
+            &self.services().usage,
+            Share::of_server(Some(&channel.server)),
+        );
+        let turn = usage.repeats.take_within(share, 1, self.request_timeout());
+        let turn = turn.await.ok_or(WriteError::Busy)?;
+        let found = self
+            .agenda(&channel, Consistency::Linearizable, query)
+            .await;
+        drop(turn);
+        match found {
             Ok(QueryResult::IsKnown(true)) => {}
             Ok(QueryResult::IsKnown(false)) => return Err(self.refuse(exceeded)),
             Err(ReadError::NotFound) => return Err(WriteError::Deleted),
             Ok(_) | Err(_) => return Err(WriteError::NoLeader),
         }
-        let usage = &self.services().usage;
         let admitted = usage.admit_repeat(&channel.server, &command);
         admitted.map_err(|exceeded| self.refuse(exceeded))?;
         let group = self.group(&channel);

@@ -218,11 +218,10 @@ async fn deliver(
         let mut due = due.map_err(storage_error)?;
         let size = |row: &ScheduledRow| row.body.len() + row.data.as_ref().map_or(0, String::len);
         let bytes = memory_of(due.iter().map(|(_, row)| size(row)).sum());
-        // Many channels can be due at once. One that lacks the memory waits without its messages.
-        if !due.is_empty() && !memory.try_resize(bytes) {
-            drop(due);
-            memory.resize(bytes).await;
-            continue;
+        // Many channels can be due at once. One that lacks the memory must not wait, because it holds one of the
+        // agenda's places.
+        if !memory.try_resize(bytes) {
+            due.truncate(1);
         }
         let Some((id, last)) = due.last() else {
             delivered.is_all = is_known;

@@ -261,7 +261,14 @@ mod tests {
             bytes: 200,
             messages: 3,
         };
-        let shares = Shares::from([(vec![1, 2], Measured { size, applied: 9 })]);
+        let shares = Shares::from([(
+            vec![1, 2],
+            Measured {
+                size,
+                applied: 9,
+                channels: 1,
+            },
+        )]);
         let report = Report {
             wants_all: true,
             shares: BTreeMap::from([([7; 16], shares)]),

@@ -11,14 +11,14 @@ use crate::api::QuotaExceeded;
 const BURST: Duration = Duration::from_secs(1);
 /// The time after which the measurements normally include an admitted write.
 const MEASUREMENT_DELAY: Duration = Duration::from_secs(3);
-/// The age at which an estimate starts anew. It bounds the error from admitted writes that then stored nothing.
-const ESTIMATE_AGE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     quota: Quota,
     measured_bytes: u64,
-    estimate: Option<Estimate>,
+    /// A new estimate starts after each [`MEASUREMENT_DELAY`] and lasts twice as long. So the older one covers the
+    /// delay, and neither counts for long what was deleted at once, or stored nothing.
+    estimates: Vec<Estimate>,
     /// The time at which the rate will have paid for all writes so far, on any node.
     paid_at: Duration,
 }
@@ -50,16 +50,18 @@ impl Gate {
 
     /// Lowers the estimate by bytes that were not stored, or have been freed.
     pub(super) fn refund(&mut self, bytes: u64) {
-        if let Some(estimate) = &mut self.estimate {
+        for estimate in &mut self.estimates {
             estimate.bytes = estimate.bytes.saturating_sub(bytes);
         }
     }
 
     /// Admits a write while the server is below its limits, however large the write is.
     pub(super) fn admit(&mut self, demand: Demand, now: Duration) -> Result<(), QuotaExceeded> {
-        self.estimate
-            .take_if(|it| now >= it.updated_at + MEASUREMENT_DELAY);
-        let estimated = self.estimate.map_or(0, |estimate| estimate.bytes);
+        self.estimates.retain(|it| {
+            now < it.updated_at + MEASUREMENT_DELAY && now < it.started_at + 2 * MEASUREMENT_DELAY
+        });
+        let estimates = self.estimates.iter().map(|it| it.bytes);
+        let estimated = estimates.max().unwrap_or(0);
         if let Some(limit) = self.quota.stored_bytes
             && demand.is_refusable
             && self.measured_bytes.max(estimated) >= limit
@@ -67,15 +69,18 @@ impl Gate {
             return Err(QuotaExceeded::StoredBytes(limit));
         }
         self.admit_to_rate(demand, now)?;
-        self.estimate
-            .take_if(|it| now >= it.started_at + ESTIMATE_AGE_MAX);
-        let estimate = self.estimate.get_or_insert(Estimate {
-            bytes: self.measured_bytes,
-            started_at: now,
-            updated_at: now,
-        });
-        estimate.bytes = estimate.bytes.saturating_add(demand.added_bytes);
-        estimate.updated_at = now;
+        let newest = self.estimates.last();
+        if newest.is_none_or(|it| now >= it.started_at + MEASUREMENT_DELAY) {
+            self.estimates.push(Estimate {
+                bytes: self.measured_bytes,
+                started_at: now,
+                updated_at: now,
+            });
+        }
+        for estimate in &mut self.estimates {
+            estimate.bytes = estimate.bytes.saturating_add(demand.added_bytes);
+            estimate.updated_at = now;
+        }
         Ok(())
     }
 
@@ -156,6 +161,15 @@ mod tests {
         assert_eq!(gate.admit(post(1_000), at(0)), Ok(()));
         assert_eq!(gate.admit(post(1), at(2_999)), FULL);
         assert_eq!(gate.admit(post(1), at(3_000)), Ok(()));
+    }
+
+    #[test]
+    fn writes_that_are_deleted_at_once_do_not_add_up() {
+        let mut gate = gate(Some(1_000), None);
+        gate.set_measured(200);
+        for ms in (0..60_000).step_by(100) {
+            assert_eq!(gate.admit(post(10), at(ms)), Ok(()), "at {ms} ms");
+        }
     }
 
     #[test]

@@ -88,9 +88,13 @@ impl Ledger {
         let mut holding = Holding::default();
         for (place, total) in from.take_while(|(place, _)| place.server == server) {
             holding.channels += total.channels;
-            holding.voters.push(place.voters.clone());
+            holding.counts.insert(place.voters.clone(), total.channels);
             if place.voters.contains(&self.node) {
-                holding.shares.insert(place.voters.clone(), total.measured);
+                let measured = Measured {
+                    channels: total.channels,
+                    ..total.measured
+                };
+                holding.shares.insert(place.voters.clone(), measured);
             }
         }
         holding
@@ -135,6 +139,7 @@ mod tests {
         Measured {
             size,
             applied: number,
+            channels: 1,
         }
     }
 
@@ -150,8 +155,14 @@ mod tests {
         }
         let expected = Holding {
             channels: 3,
-            voters: vec![vec![1, 2], vec![2, 3]],
-            shares: Shares::from([(vec![1, 2], measured(3))]),
+            counts: [(vec![1, 2], 2), (vec![2, 3], 1)].into(),
+            shares: Shares::from([(
+                vec![1, 2],
+                Measured {
+                    channels: 2,
+                    ..measured(3)
+                },
+            )]),
         };
         assert_eq!(ledger.holding(SERVER), expected);
 

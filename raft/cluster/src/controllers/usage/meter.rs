@@ -338,20 +338,24 @@ impl Books {
         while *budget_bytes > 0
             && let Some(group) = self.account(server).round.pop_first()
         {
-            let is_complete = self.measure(group, budget_bytes);
-            if is_complete != Ok(true) {
-                let account = self.account(server);
-                account.outdated.insert(group);
-                account.is_round_partial = true;
+            match self.measure(group, budget_bytes) {
+                Ok(true) => {}
+                Ok(false) => {
+                    let account = self.account(server);
+                    account.outdated.insert(group);
+                    account.is_round_partial = true;
+                }
+                Err(ReadError::Stopping) => return Err(ReadError::Stopping),
+                // One damaged replica must not stop the others. Its next change causes another attempt.
+                Err(error) => tracing::warn!(group, %error, "cannot measure a replica's size"),
             }
-            is_complete?;
         }
         let holding = self.ledger.holding(server);
         for sender in self.account(server).take_answerable() {
             // The receiver may have timed out.
             let _ = sender.send(holding.clone());
         }
-        self.usage.publish(server, holding.shares);
+        self.usage.publish(server, holding);
         Ok(())
     }
 

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -38,8 +39,10 @@ use tokio::sync::oneshot;
 use crate::api::QuotaExceeded;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::fair::Pool;
 use crate::groups::Groups;
 use gate::Gate;
+use shares::Counts;
 use shares::Holding;
 use shares::Shares;
 
@@ -47,11 +50,17 @@ pub(crate) type ServerId = [u8; 16];
 
 /// The maximum number of questions of one kind that wait for one server. Further ones get no answer.
 const QUESTIONS_MAX: usize = 1_024;
+/// The number of lookups of repeats in flight. Each is a linearizable read that searches a channel's keys.
+const REPEATS_MAX: usize = 32;
 
 /// The state that writers, the meter and the exchange share.
 pub(crate) struct Usage {
     groups: Arc<Groups>,
     state: Mutex<State>,
+    /// Whether any server has a quota. Without one, a write takes no lock.
+    has_quotas: AtomicBool,
+    /// Paces the lookups with which a full server tells a repeat from a new write.
+    pub(crate) repeats: Arc<Pool>,
     meter_wakeup: Notify,
     exchange_wakeup: Notify,
     refused_by_size: AtomicU64,
@@ -70,6 +79,8 @@ struct State {
 
 struct Limited {
     gate: Gate,
+    /// `None` until the meter has listed the server's channels.
+    counts: Option<Counts>,
     /// Held from the count of the channels until the creation of a new one has been applied.
     creation: Arc<tokio::sync::Mutex<()>>,
 }
@@ -109,6 +120,8 @@ impl Usage {
         Arc::new(Usage {
             groups: Arc::clone(groups),
             state: Mutex::default(),
+            has_quotas: AtomicBool::new(false),
+            repeats: Pool::new(REPEATS_MAX),
             meter_wakeup: Notify::new(),
             exchange_wakeup: Notify::new(),
             refused_by_size: AtomicU64::new(0),
@@ -116,7 +129,7 @@ impl Usage {
         })
     }
 
-    /// Charges a command to its server's quota. Without a quota, this costs one lookup in memory.
+    /// Charges a command to its server's quota. Without a quota, this costs at most one lookup in memory.
     ///
     /// # Errors
     /// The limit that refuses the command. The caller counts the refusal.
@@ -208,7 +221,9 @@ impl Usage {
         command: &EncodedCommand,
         admit: fn(&mut Gate, Demand, Duration) -> Result<(), QuotaExceeded>,
     ) -> Result<u64, QuotaExceeded> {
-        if !lock(&self.state).limited.contains_key(server) {
+        if !self.has_quotas.load(Ordering::Acquire)
+            || !lock(&self.state).limited.contains_key(server)
+        {
             return Ok(0);
         }
         let Some(demand) = command.decode::<Command<'_>>().and_then(|it| it.demand()) else {
@@ -244,20 +259,28 @@ impl Usage {
         } else {
             let limited = state.limited.entry(server).or_insert_with(|| Limited {
                 gate: Gate::default(),
+                counts: None,
                 creation: Arc::default(),
             });
             limited.gate.set_quota(quota);
             state.sum(&server);
         }
+        self.has_quotas
+            .store(!state.limited.is_empty(), Ordering::Release);
         state.for_meter.quotas.insert(server, quota);
         self.meter_wakeup.notify_one();
         true
     }
 
     /// Records the shares that this node has measured, unless the quota has been removed meanwhile.
-    fn publish(&self, server: ServerId, shares: Shares) {
+    fn publish(&self, server: ServerId, holding: Holding) {
         let state = &mut *lock(&self.state);
-        if state.limits_size(&server) && state.record(server, self.groups.ctx.node(), shares) {
+        if let Some(limited) = state.limited.get_mut(&server) {
+            limited.counts = Some(holding.counts);
+            state.sum(&server);
+        }
+        let node = self.groups.ctx.node();
+        if state.limits_size(&server) && state.record(server, node, holding.shares) {
             state.for_exchange.changed.insert(server);
             self.exchange_wakeup.notify_one();
         }
@@ -308,7 +331,7 @@ impl State {
     fn sum(&mut self, server: &ServerId) {
         if let Some(limited) = self.limited.get_mut(server) {
             let reports = self.reports.get(server).into_iter().flatten();
-            let size = shares::sum(reports.map(|(_, shares)| shares));
+            let size = shares::sum(limited.counts.as_ref(), reports.map(|(_, shares)| shares));
             limited.gate.set_measured(size.bytes);
         }
     }

@@ -60,9 +60,10 @@ pub(crate) async fn of(usage: &Usage, server: ServerId) -> Option<ServerUsage> {
     );
     let mut nodes: BTreeMap<NodeId, Shares> = responses.into_iter().flatten().collect();
     nodes.extend(measured.map(|holding| (ctx.node(), holding.shares)));
-    let (listed, size) = (listed?, shares::sum(nodes.values()));
+    let listed = listed?;
+    let size = shares::sum(Some(&listed.counts), nodes.values());
     let is_covered = |voters: &Vec<NodeId>| voters.iter().any(|node| nodes.contains_key(node));
-    let is_complete = listed.voters.iter().all(is_covered);
+    let is_complete = listed.counts.keys().all(is_covered);
     fill_gaps(usage, server, nodes);
     is_complete.then_some(ServerUsage {
         stored_bytes: size.bytes,

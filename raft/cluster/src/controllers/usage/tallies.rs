@@ -35,7 +35,14 @@ pub(super) fn update(
         store.set_fact_unsynced(&name, tally.encode(&era));
     }
     let size = tally.size();
-    Ok((Measured { size, applied }, is_complete))
+    Ok((
+        Measured {
+            size,
+            applied,
+            channels: 1,
+        },
+        is_complete,
+    ))
 }
 
 /// Deletes the tally of a deleted channel.

@@ -45,7 +45,7 @@ pub(crate) const PARTS_IN_FLIGHT_MAX: usize = KEPT_PARTS_MAX as usize;
 pub(crate) const ABANDON_AFTER: Duration = Duration::from_secs(30);
 /// The maximum number of commands in flight that may rewrite a stream. Each is small, but can write a megabyte, and
 /// every replica applies a whole entry in memory.
-const REWRITES_MAX: usize = 4;
+const REWRITES_MAX: usize = 8;
 
 /// A pending command and its response channel.
 #[derive(Debug)]
@@ -702,13 +702,13 @@ mod tests {
     #[test]
     fn few_rewrites_of_streams_are_in_flight_and_the_order_holds() {
         let (mut outbox, now) = outbox(1);
-        for seq in 1..=6 {
+        for seq in 1..=10 {
             outbox.push(PendingCommand {
                 command: EncodedCommand::new(&Command::ExpireStream(channel::ExpireStream { seq })),
                 ..draft(seq, now + WAIT)
             });
         }
-        outbox.push(draft(7, now + WAIT));
+        outbox.push(draft(11, now + WAIT));
         let first = outbox.next(now, usize::MAX).unwrap();
         assert_eq!(
             usize::from(Part::peek(&first.part).unwrap().count),
@@ -718,7 +718,10 @@ mod tests {
         outbox.complete_attempt(first.ticket, done(1 + REWRITES_MAX), above);
         let second = outbox.next(now, usize::MAX).unwrap();
         let answers = outbox.complete_attempt(second.ticket, done(3), above);
-        assert_eq!(answers.iter().map(|it| it.0).collect::<Vec<_>>(), [5, 6, 7]);
+        assert_eq!(
+            answers.iter().map(|it| it.0).collect::<Vec<_>>(),
+            [9, 10, 11]
+        );
     }
 
     #[test]
