@@ -17,7 +17,7 @@ const JOINS_MAX: usize = 1_024;
 /// The number of changes to the directory that this node has in flight. Every node applies them one after another,
 /// and a check of rights may have to wait for that.
 const DIRECTORY_WRITES_MAX: usize = 128;
-/// The number of read marks that wait for their commit in HTTP requests. Earlier clients send one a second.
+/// The number of read marks that wait in HTTP requests, or for a check that asks other nodes.
 const MARKS_MAX: usize = 1_024;
 /// The number of event streams that one user can open: half of the limit on HTTP connections.
 const EVENT_STREAMS_MAX: usize = 2_048;

@@ -15,6 +15,7 @@ mod queue;
 use std::sync::Arc;
 
 use accord_raft::Channel;
+use accord_raft::WriteError;
 use accord_raft::machine::directory::MARKS_LEVEL;
 use accord_raft::names::Username;
 use uuid::Uuid;
@@ -103,6 +104,9 @@ pub fn mark_joined(
 pub fn check_later(app: &Arc<App>, reader: Reader<'_>, mark: NewMark) -> Result<(), Problem> {
     reader.caller.require_identified(&app.access)?;
     reader.caller.count(&app.access, LimitedAction::Request)?;
+    // The frame names no server, and the task can outlive its socket.
+    let slot = app.pools.marks.try_take(reader.caller.share(Scope::All), 1);
+    let slot = slot.ok_or_else(|| Problem::of_write(WriteError::Busy, RetryAdvice::Idempotent))?;
     if !reader.inbox.begin_check() {
         let detail = "Too many read marks of this socket are being checked; nothing was done.";
         return Err(Problem::new(Kind::TOO_MANY_SENDS, detail));
@@ -120,6 +124,7 @@ pub fn check_later(app: &Arc<App>, reader: Reader<'_>, mark: NewMark) -> Result<
             Err(problem) => Err((problem, Scope::All)),
         };
         inbox.end_check();
+        drop(slot);
         let outcome = match accepted {
             Ok(Accepted::Waiting) => return,
             Ok(Accepted::Stored(seq)) => Ok(seq),

@@ -107,9 +107,12 @@ impl Node {
             return Err(NotReady::Unreached(why));
         }
         let directory = services.groups.directory().status();
-        let leader = directory.leader.ok_or(NotReady::NoLeader)?;
-        if !ctx.is_up(leader) {
-            return Err(NotReady::LeaderDown(leader));
+        if !directory.leader.is_some_and(|leader| ctx.is_up(leader)) {
+            // The directory may continue under a leader that this node cannot reach.
+            ctx.directory_lag.suspect();
+            return Err(directory
+                .leader
+                .map_or(NotReady::NoLeader, NotReady::LeaderDown));
         }
         if directory.last.saturating_sub(directory.applied) > READY_LAG_MAX {
             return Err(NotReady::Behind);

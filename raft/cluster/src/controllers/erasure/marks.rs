@@ -52,10 +52,9 @@ impl MarkLog {
         let awaits_backup = now
             .backup_ms
             .is_some_and(|backup_ms| backup_ms <= due.now_ms);
-        let waited = now
-            .step(now.is_disk_short)
-            .saturating_sub(due.step(now.is_disk_short));
-        if awaits_backup && waited < BACKUP_STEPS_MAX {
+        let waited = now.step(false).saturating_sub(due.step(false));
+        let needs_space = now.is_disk_short && now.marks >= STEP_CHANGES;
+        if awaits_backup && waited < BACKUP_STEPS_MAX && !needs_space {
             return None;
         }
         self.due = None;
@@ -110,11 +109,12 @@ mod tests {
         assert_eq!(log.floor(marked(1_000, 20, 5)), None);
         assert_eq!(log.floor(marked(1_000, 30, 25)), Some(10));
         assert_eq!(log.floor(marked(1_000, 40, 25)), None);
-        let short = Observed {
+        let short = |moment| Observed {
             is_disk_short: true,
-            ..marked(1_000 + BACKUP_STEPS_MAX, 50, 25)
+            ..marked(2_000, moment, 25)
         };
-        assert_eq!(log.floor(short), Some(40));
+        let floors = [50, 60, 70, 80].map(|moment| log.floor(short(moment)));
+        assert_eq!(floors, [Some(40), None, Some(60), None]);
     }
 
     #[test]

@@ -136,13 +136,15 @@ impl Follower<'_> {
         }
     }
 
-    /// Polls until a poll returns nothing, or a replica has moved to this node. It polls `source` until that fails,
+    /// Polls until a poll returns nothing, or a replica has moved to this node. It polls `source` while that is healthy,
     /// and then the replicas in turn.
     async fn poll_until_idle(&mut self, mut source: Option<NodeId>, turn: &mut usize) {
         let (ctx, id) = (&self.groups.ctx, GroupId(self.channel.group));
         let (mut retry_pause, mut read_at) = (RETRY_PAUSE, Instant::now());
         loop {
             self.groups.feeds.polls.fetch_add(1, Ordering::Relaxed);
+            // A node that has resigned or filled its disk still responds, but late.
+            source = source.filter(|node| ctx.readable(id, &self.placement.voters).contains(node));
             let node = source.or_else(|| self.replica(*turn));
             let sent_at = Instant::now();
             let answer = long_poll(ctx, node, id.0, self.after).await;
