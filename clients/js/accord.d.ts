@@ -739,6 +739,7 @@ type Route = {
     onState(): void;
     onFrame(frame: ServerFrame): void;
     isReplaying: boolean;
+    era?: string;
 };
 type MeRoute = {
     onState(): void;
@@ -782,7 +783,7 @@ declare class ReadMarks {
     #private;
 }
 /**
- * `head` is a `seq` that is known to exist.
+ * `head` is a `seq` that is known to exist, or 0 if the channel is not joined.
  */
 type Mark = {
     id: string;

@@ -18,7 +18,7 @@ import { ABNORMAL, Socket } from "./socket.js";
  *   timeoutMs: number,
  * }} Settings
  */
-/** @typedef {{onState(): void, onFrame(frame: ServerFrame): void, isReplaying: boolean}} Route */
+/** @typedef {{onState(): void, onFrame(frame: ServerFrame): void, isReplaying: boolean, era?: string}} Route */
 /** @typedef {{onState(): void, onFrame(frame: MeFrame): void, onDialFailure(): void}} MeRoute */
 /** @typedef {{onState(): void, onFrame(frame: ServerFrame): boolean}} MarkRoute */
 

@@ -40,6 +40,7 @@ export class MarkFrames {
 
   /**
    * Sends a mark. Rejects with a transient error after a timeout, and when the client has reconnected or closed.
+   * Without a connection, there is no timeout.
    * @param {Sent} mark
    * @returns {Promise<void>}
    */
@@ -54,22 +55,26 @@ export class MarkFrames {
         else resolve();
       };
       this.#unconfirmed.set(mark, end);
-      timer.set(CONFIRMATION_MS, () => end(lost()));
+      if (this.#connection.state.node) timer.set(CONFIRMATION_MS, () => end(lost()));
       this.send(mark);
     });
   }
 
   /**
    * The nonce holds the requested `seq`, because the node confirms a lower one for a mark above the head.
-   * @param {import("./frames.js").ServerFrame} frame
+   * The node merges a mark without an era with one that has an era, and responds to only one of them.
+   * @param {import("./frames.js").ServerFrame | {type: "read", channel: string, nonce?: string, seq: number}} frame
    * @returns {boolean} Whether the frame responds to a mark.
    */
   #receive(frame) {
     if (!frame.nonce?.startsWith(this.#prefix)) return false;
     const [, era, seq] = frame.nonce.split(" ");
     for (const [mark, end] of this.#unconfirmed) {
-      if (mark.id === frame.channel && (mark.era ?? "") === era && mark.seq <= Number(seq))
-        end(frame.type === "error" ? errorOf(frame) : undefined);
+      if (mark.id !== frame.channel) continue;
+      const isSameEra = (mark.era ?? "") === era;
+      if (frame.type === "read") {
+        if ((isSameEra || !era || !mark.era) && mark.seq <= Math.max(Number(seq), frame.seq)) end();
+      } else if (frame.type === "error" && isSameEra && mark.seq <= Number(seq)) end(errorOf(frame));
     }
     return true;
   }

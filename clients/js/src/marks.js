@@ -13,7 +13,7 @@ import { abortable, backgroundTimeout, backoffMs, isTransient, Timer } from "./r
 
 /**
  * @typedef {{id: string, path: string, era?: string, seq: number, head: number}} Mark
- * `head` is a `seq` that is known to exist.
+ * `head` is a `seq` that is known to exist, or 0 if the channel is not joined.
  */
 /** @typedef {Mark & {failures: number, done: Promise<void>, settle(outcome?: Promise<void>): void}} Queued */
 
@@ -21,7 +21,10 @@ import { abortable, backgroundTimeout, backoffMs, isTransient, Timer } from "./r
 const PAUSE_MS = 100;
 /** The minimum time between two marks of one channel. */
 const ROUND_MS = 1_000;
+/** For frames, the count starts again with each connection. */
 const ATTEMPTS_MAX = 8;
+/** A node checks at most 16 marks at a time for channels that the socket has not joined. */
+const FLUSH_MAX = 10;
 /** Without `accord.memberships()`, the minimum time between two lookups of the user's channels. */
 const LOOKUP_MS = 30_000;
 /** The number of channels with posts whose membership is unknown. */
@@ -71,8 +74,11 @@ export class ReadMarks {
     globalThis.document?.addEventListener?.("visibilitychange", this.#flush);
     if (!globalThis.document || !globalThis.BroadcastChannel) return;
     this.#tabs = new BroadcastChannel("accord-marks");
-    this.#tabs.onmessage = ({ data: { username, id, seq, head } }) => {
-      if (username === connection.state.username) this.list?.advance(id, seq, head);
+    this.#tabs.onmessage = ({ data: { username, id, era, seq, head, isJoined } }) => {
+      // A tab knows only the eras of its open channels. For the others, it relies on a sender that is joined.
+      const ownEra = connection.routes.get(id)?.era;
+      const isCurrent = !era || (ownEra ? ownEra === era : isJoined);
+      if (isCurrent && username === connection.state.username) this.list?.advance(id, seq, head);
     };
   }
 
@@ -83,7 +89,8 @@ export class ReadMarks {
   set(mark) {
     this.#isUsed = true;
     this.list?.advance(mark.id, mark.seq, mark.head);
-    this.#tabs?.postMessage({ ...mark, username: this.#connection.state.username });
+    const { username, node } = this.#connection.state;
+    this.#tabs?.postMessage({ ...mark, username, isJoined: Boolean(node && mark.head) });
     const done = this.#enqueue(mark, 0);
     this.#send();
     return done;
@@ -132,9 +139,10 @@ export class ReadMarks {
     backgroundTimeout(CLOSING_MS, () => this.#closed.abort(error));
   }
 
-  /** Sends the waiting marks ahead of their turn, because a hidden page may never run again. */
+  /** Sends the newest waiting marks ahead of their turn, because a hidden page may never run again. */
   #flush = () => {
-    if (this.#frames.isAvailable) for (const mark of this.#queue.values()) this.#frames.send(mark);
+    if (!document.hidden || !this.#frames.isAvailable) return;
+    for (const mark of [...this.#queue.values()].slice(-FLUSH_MAX)) this.#frames.send(mark);
   };
 
   /** @param {string} id */
@@ -215,10 +223,12 @@ export class ReadMarks {
   async #store(key, mark, isFrame) {
     this.#queue.delete(key);
     this.#inFlight.set(key, mark);
+    const { state } = this.#connection;
     try {
       await (isFrame ? this.#frames.store(mark) : this.#put(mark));
       mark.settle();
     } catch (error) {
+      if (isFrame && state !== this.#connection.state) mark.failures = 0;
       const mayRetry =
         isTransient(/** @type {AccordError} */ (error)) && (isFrame || !this.#closing.signal.aborted);
       if (mayRetry && ++mark.failures < ATTEMPTS_MAX) {

@@ -192,7 +192,67 @@ test("a channel's mark names its era, and its refusal leaves the channel joined"
   assert.equal(channel.state.status, "joined");
 });
 
-test("a page shares its marks with its user's tabs, and sends them before it is hidden", async (t) => {
+async function reconnect(script) {
+  const before = script.sockets.length;
+  script.close(1006);
+  while (script.sockets.length === before) await script.tick(100);
+  await helloWithMarks(script);
+}
+
+test("a mark outlasts a long outage and many reconnects, as one frame per channel", async (t) => {
+  const script = await scripted(t);
+  await helloWithMarks(script);
+  const stored = [script.accord.markRead(ID, ID, 3)];
+  script.close(1006);
+  for (let seq = 4; seq <= 600; seq++) {
+    if (seq < 10) stored.push(script.accord.markRead(ID, ID, seq));
+    await script.tick(1000);
+  }
+  for (let reconnects = 0; reconnects < 10; reconnects++) {
+    await reconnect(script);
+    await wait(script, 2000);
+    assert.deepEqual(frames(script), [9]);
+  }
+  await respond(script, "read", { seq: 9 });
+  await Promise.all(stored);
+  assert.deepEqual(marks(script), []);
+});
+
+test("a mark is rejected after eight failures on one connection", async (t) => {
+  const script = await scripted(t);
+  await helloWithMarks(script);
+  const refused = assert.rejects(script.accord.markRead(ID, ID, 3), { status: 503 });
+  for (let attempt = 1; attempt <= 8; attempt++) {
+    while (frames(script).length < attempt) await wait(script, 100);
+    await respond(script, "error", { status: 503 });
+  }
+  await refused;
+});
+
+for (const [echoed, type, fields, expected] of [
+  [0, "read", { seq: 4 }, ["with", "without"]],
+  [1, "read", { seq: 4 }, ["with", "without"]],
+  [1, "read", { seq: 3 }, ["without"]],
+  [0, "read", { seq: 0 }, ["with", "without"]],
+  [0, "error", { status: 410 }, ["with"]],
+]) {
+  test(`marks with and without an era: ${type} ${JSON.stringify(fields)} for mark ${echoed}`, async (t) => {
+    const script = await scripted(t);
+    const channel = script.accord.channel(ID, ID);
+    await helloWithMarks(script);
+    await script.receive("joined", { seq: 4, pos: "4", era: "1-2", count: 0, users: [] });
+    const settled = [];
+    const note = (name, promise) => promise.catch(() => {}).then(() => settled.push(name));
+    note("with", channel.markRead());
+    note("without", script.accord.markRead(ID, ID, 3));
+    await wait(script, 1100);
+    await script.receive(type, { nonce: script.sent("read")[echoed].nonce, ...fields });
+    assert.deepEqual(settled.sort(), expected);
+  });
+}
+
+/** Makes the client run in a page, and returns its end of the channel between tabs. */
+function openTab(t) {
   const { BroadcastChannel } = globalThis;
   const tab = { posted: [], postMessage: (data) => tab.posted.push(data), close() {} };
   globalThis.document = new EventTarget();
@@ -203,16 +263,57 @@ test("a page shares its marks with its user's tabs, and sends them before it is 
     }
   };
   t.after(() => Object.assign(globalThis, { BroadcastChannel, document: undefined }));
+  return tab;
+}
+
+function setHidden(hidden) {
+  document.hidden = hidden;
+  document.dispatchEvent(new Event("visibilitychange"));
+}
+
+test("a page sends its ten newest waiting marks when it is hidden, and none when it is shown", async (t) => {
+  openTab(t);
+  const script = await scripted(t);
+  await helloWithMarks(script);
+  for (let seq = 1; seq <= 300; seq++)
+    script.accord.markRead(ID, ID.slice(0, -3) + String(seq).padStart(3, "0"), seq);
+  setHidden(false);
+  assert.deepEqual(frames(script), [1]);
+  setHidden(true);
+  assert.deepEqual(frames(script), [1, 291, 292, 293, 294, 295, 296, 297, 298, 299, 300]);
+});
+
+test("a page shares its marks with its user's tabs", async (t) => {
+  const tab = openTab(t);
   const script = await scripted(t);
   const list = await follow(script);
   script.answers.push(page([item({ head: 9, unread: 7 })]));
   await helloWithMarks(script);
-  for (const seq of [3, 4]) script.accord.markRead(ID, ID, seq);
-  document.dispatchEvent(new Event("visibilitychange"));
-  assert.deepEqual(frames(script), [3, 4]);
+  script.accord.markRead(ID, ID, 3);
   tab.onmessage({ data: { ...tab.posted[0], seq: 6 } });
   tab.onmessage({ data: { ...tab.posted[0], seq: 8, username: "sample-b" } });
   assert.deepEqual(counts(list), [[9, 6, 3]]);
+});
+
+test("a tab ignores a shared mark that may belong to another era", async (t) => {
+  const tab = openTab(t);
+  const script = await scripted(t);
+  const list = await follow(script);
+  const channel = script.accord.channel(ID, ID);
+  script.answers.push(page([item({ head: 9, unread: 7 }), item({ id: OTHER, head: 9, unread: 7 })]));
+  await helloWithMarks(script);
+  await script.receive("joined", { seq: 9, pos: "9", era: "1-2", count: 0, users: [] });
+  channel.markRead(3);
+  script.close(1006);
+  channel.markRead(3);
+  const [joined, offline] = tab.posted;
+  const share = (mark, fields) => tab.onmessage({ data: { ...mark, ...fields } });
+  share(joined, { era: "1-1", seq: 50, head: 50 });
+  share(offline, { id: OTHER, seq: 8 });
+  assert.deepEqual(counts(list).flat(), [9, 3, 6, 9, 2, 7]);
+  share(offline, { seq: 5 });
+  share(joined, { id: OTHER, seq: 8 });
+  assert.deepEqual(counts(list).flat(), [9, 5, 4, 9, 8, 1]);
 });
 
 test("a member's posts share marks, and the last one is sent at the close", async (t) => {
