@@ -44,7 +44,7 @@ export class App {
       this.monitor.poll();
     };
     this.session.memberships.on("state", (state) => this.#membershipsChanged(state));
-    this.session.every(MEMBERS_REFRESH_MS, () => !document.hidden && this.room?.isShown && this.room.members.refresh());
+    this.session.poll(MEMBERS_REFRESH_MS, () => this.room?.isShown && this.room.members.refresh());
     if (site.settings.dev) this.monitor.start();
     this.navigate();
   }

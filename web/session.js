@@ -2,6 +2,7 @@
 
 import { Accord, AccordError } from "../accord.js";
 import { Names } from "./names.js";
+import { pollWhileUsed } from "./polling.js";
 import { redraw } from "./ui/draw.js";
 import { duration, reason } from "./ui/format.js";
 import { storage } from "./ui/storage.js";
@@ -26,6 +27,7 @@ export class Session {
   hasMemberships = false;
   /** @type {number | undefined} */
   #lostAt;
+  #ended = new AbortController();
 
   /**
    * @param {import("./site.js").Site} site
@@ -114,6 +116,15 @@ export class Session {
   }
 
   /**
+   * Like `every`, but pauses while the page is hidden or idle.
+   * @param {number} intervalMs
+   * @param {() => unknown} task
+   */
+  poll(intervalMs, task) {
+    pollWhileUsed(intervalMs, task, this.#ended.signal);
+  }
+
+  /**
    * Asks one node once, whereas the client's requests fail over.
    * @param {string} url
    */
@@ -127,7 +138,8 @@ export class Session {
   }
 
   /** @param {import("../accord.js").ConnectionState} state */
-  #changed({ node, previous, code, reason }) {
+  #changed({ status, node, previous, code, reason }) {
+    if (status === "closed") this.#ended.abort();
     redraw();
     if (!node) {
       this.#lostAt ??= performance.now();

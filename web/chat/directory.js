@@ -42,7 +42,7 @@ export class Directory {
     this.#session = session;
     this.#client = session.client;
     this.#onChange = onChange;
-    session.every(REFRESH_MS, () => this.#mayPoll && !document.hidden && this.refresh());
+    session.poll(REFRESH_MS, () => this.#mayPoll && this.refresh());
     this.refresh();
   }
 
