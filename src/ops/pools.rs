@@ -23,7 +23,7 @@ const MARKS_MAX: usize = 1_024;
 const EVENT_STREAMS_MAX: usize = 2_048;
 
 pub struct Pools {
-    /// Paces reads, upgrades to a WebSocket, joins, and the pages of replays.
+    /// Paces TLS handshakes, reads, upgrades to a WebSocket, joins, and the pages of replays.
     pub reads: Arc<Pool>,
     /// The running joins of multiplexed sockets.
     pub joins: Arc<Pool>,

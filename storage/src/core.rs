@@ -15,6 +15,7 @@ use crate::mark::Mark;
 use crate::pool::MemoryPool;
 use crate::queue::Queue;
 use crate::registry::Registry;
+use crate::row_cache::RowCache;
 use crate::space::{ShutdownSignal, SpaceLevel};
 use crate::stats::Counters;
 use crate::watchdog::WriterActivity;
@@ -37,6 +38,7 @@ pub struct Core {
     pub recent: Arc<MemoryPool>,
     /// The half of that budget that state machines may take for copies of their rows.
     pub cached_rows: Arc<MemoryPool>,
+    pub row_cache: RowCache,
     pub stop: ShutdownSignal,
     pub alarm: Alarm,
     /// The writer's current operation, which the watchdog monitors.

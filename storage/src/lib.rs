@@ -56,6 +56,7 @@ mod queue;
 mod read;
 mod records;
 mod registry;
+mod row_cache;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot;

@@ -14,6 +14,7 @@ use crate::keys;
 use crate::layout::{self, Layout};
 use crate::pool::CacheReservation;
 use crate::records;
+use crate::row_cache::CACHED_GROUP;
 use crate::types::{Entry, GroupId, HeldData, Order, Table};
 
 /// A key and its value.
@@ -167,7 +168,11 @@ impl Shared {
             Table::Index => layout.index_generation(key),
         };
         let key = keys::row(self.id, table, generation, key);
-        self.core.engine.get(Family::Rows, &key)
+        let read = |key: &[u8]| self.core.engine.get(Family::Rows, key);
+        match self.id == CACHED_GROUP {
+            true => self.core.row_cache.get(key, read),
+            false => read(&key),
+        }
     }
 
     /// Returns the inline rows between `from` and `to`.

@@ -23,6 +23,7 @@ use crate::pool::MemoryPool;
 use crate::queue::{Completion, Op, Queue};
 use crate::records;
 use crate::registry::Registry;
+use crate::row_cache::RowCache;
 use crate::space::{ShutdownSignal, Space, SpaceLevel};
 use crate::stats::{Counters, Stats, WriteProgress};
 use crate::types::{Done, GroupId, ReplicaPosition, Table};
@@ -89,6 +90,7 @@ impl Store {
         };
         let mark = Mark::open(dir, acknowledged).map_err(io)?;
         let core = Arc::new(Core {
+            row_cache: RowCache::new(),
             engine,
             mark,
             synced: AtomicU64::new(acknowledged),

@@ -134,8 +134,10 @@ fn publish(core: &Core, taken: &DequeuedBatch, batch: Batch) -> Result<(), Strin
         }
         _ => None,
     });
-    core.work
-        .with_timeout(WRITE_STALL_TICKS_MAX, || core.engine.publish(batch))?;
+    let steps = taken.ops.iter().flat_map(|op| &op.steps);
+    core.work.with_timeout(WRITE_STALL_TICKS_MAX, || {
+        core.row_cache.write(steps, || core.engine.publish(batch))
+    })?;
     if let Some((group, mut current, next, rows)) = switch {
         *current = next.clone();
         group.set_visible(rows);

@@ -15,7 +15,7 @@
 //! | 96 | memtables | they are flushed to SST files |
 //! | 64 | the block cache (`storage.block_cache_bytes`) | blocks are evicted |
 //!
-//! The remainder covers the program itself, allocator overhead, and idle sockets and their joined channels.
+//! The remainder covers the program itself, the directory's cached rows, allocator overhead, and idle sockets and their joined channels.
 //! It also determines the limits on sockets and joins.
 
 mod limit;

@@ -19,6 +19,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_raft::Share;
 use axum::Router;
 use futures_util::future::join_all;
 use hyper::Request;
@@ -139,7 +140,9 @@ async fn handshake(
     let Some(port) = &app.tls.clients else {
         return Some(Stream::Plain(tcp));
     };
+    let share = Share::of_server(None).with_user(tcp.peer_addr().ok()?.ip());
     let handshake = async {
+        drop(app.pools.reads.turn(share).await);
         match port.accept(tcp).await? {
             Stream::Plain(mut tcp) => {
                 tcp.write_all(NOT_TLS).await?;

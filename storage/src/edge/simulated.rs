@@ -95,7 +95,10 @@ pub fn write_through(
     _: &mpsc::Receiver<Result<(), Error>>,
 ) -> Result<(), Error> {
     core.queue.check()?;
-    core.engine.write_steps(&op.steps).map_err(Error::Failed)
+    let write = || core.engine.write_steps(&op.steps);
+    core.row_cache
+        .write(op.steps.iter(), write)
+        .map_err(Error::Failed)
 }
 
 /// Writes all queued batches at once. The writer's task must not be in the middle of one.

@@ -42,14 +42,14 @@ const GROWTH: usize = 2;
 const COPIES: usize = 2;
 /// The memory that a message, a change or a key needs besides its text, including its JSON fields.
 const ITEM_BYTES: usize = 400;
-/// The maximum wait for a search's turn. It leaves the client time to try another node.
-const SEARCH_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The maximum wait for a scan's turn. It leaves the client time to try another node.
+const SCAN_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The pools that reads draw from.
 pub(crate) struct ReadPools {
     pub(crate) responses: Arc<Pool>,
-    /// Runs one search at a time, so that searches use at most one CPU and leave the others to writes.
-    pub(crate) searches: Arc<Pool>,
+    /// Runs one search or large read at a time, so that they use at most one CPU and leave the others to writes.
+    pub(crate) scans: Arc<Pool>,
 }
 
 /// The memory that a read reserves for its result. The caller keeps it until the client has the result.
@@ -72,7 +72,7 @@ impl ReadPools {
     pub(crate) fn new(responses_bytes: usize) -> ReadPools {
         ReadPools {
             responses: Pool::new(responses_bytes),
-            searches: Pool::new(1),
+            scans: Pool::new(1),
         }
     }
 }
@@ -122,7 +122,7 @@ pub(crate) fn read(replica: &Replica, range: Range) -> Result<Messages, ReadErro
 /// advance, so the page is read with a growing limit until it ends for another reason.
 ///
 /// # Errors
-/// Like [`read`], or `Busy` if a search has waited too long.
+/// Like [`read`], or `Busy` if a scan has waited too long.
 pub(crate) async fn answer(
     pools: &ReadPools,
     replica: &Arc<Replica>,
@@ -173,14 +173,11 @@ impl Read<'_> {
         share: Share,
         is_large: bool,
     ) -> Result<Messages, ReadError> {
-        let turn = match self.query {
-            Query::Search { .. } => {
-                let turn = pools.searches.take_within(share, 1, SEARCH_WAIT_MAX);
-                Some(turn.await.ok_or(ReadError::Busy)?)
-            }
-            _ if is_large => None,
-            _ => return answer_up_to(self.replica, self.query, self.reader, self.bytes_max),
-        };
+        if !is_large && !matches!(self.query, Query::Search { .. }) {
+            return answer_up_to(self.replica, self.query, self.reader, self.bytes_max);
+        }
+        let turn = pools.scans.take_within(share, 1, SCAN_WAIT_MAX);
+        let turn = turn.await.ok_or(ReadError::Busy)?;
         let (replica, query) = (Arc::clone(self.replica), self.query.clone());
         let (reader, bytes_max) = (self.reader.map(str::to_owned), self.bytes_max);
         let found = accord_runtime::blocking(move || {

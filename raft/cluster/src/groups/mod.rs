@@ -194,7 +194,7 @@ impl Groups {
     pub(crate) fn pools(&self) -> [(&'static str, PoolUsage); 3] {
         [
             ("responses", self.reads.responses.usage()),
-            ("searches", self.reads.searches.usage()),
+            ("scans", self.reads.scans.usage()),
             ("openings", self.openings.usage()),
         ]
     }
