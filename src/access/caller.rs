@@ -148,7 +148,7 @@ impl Caller {
         match self.name() {
             Some(own) if self.user().is_some() => server.with_user(own.as_str()),
             Some(own) => server.with_user(self.acting_as.as_ref().unwrap_or(own).as_str()),
-            None => server.with_user(self.address),
+            None => server.with_user(LimitKey::at(self.address)),
         }
     }
 

@@ -26,7 +26,7 @@ pub fn of(request: &Extensions) -> Share {
 
 /// Returns the share with which a read is paced. A user's socket or list belongs to no server. Charging it to the
 /// first of the user's servers keeps other users out of the queue of a server whose users all reconnect.
-pub async fn for_pacing(app: &App, caller: Option<&Caller>, share: Share) -> Share {
+pub fn for_pacing(app: &App, caller: Option<&Caller>, share: Share) -> Share {
     let is_serverless = |caller: &&Caller| caller.share(Scope::All) == share;
     let Some((caller, user)) = caller
         .filter(is_serverless)
@@ -37,8 +37,7 @@ pub async fn for_pacing(app: &App, caller: Option<&Caller>, share: Share) -> Sha
     if app.pools.reads.usage().waiting == 0 {
         return share;
     }
-    let first = app.node.relations(user, None, None, 1).await.ok();
-    let server = first.and_then(|found| Some(found.first()?.0.0));
+    let server = app.node.first_server_of(user);
     server.map_or(share, |server| caller.share(Scope::Server(server)))
 }
 

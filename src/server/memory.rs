@@ -62,7 +62,7 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
         },
     };
     if request.method().is_safe() {
-        let share = Box::pin(shares::for_pacing(&app, request.extensions().get(), share)).await;
+        let share = shares::for_pacing(&app, request.extensions().get(), share);
         drop(app.pools.reads.turn(share).await);
     }
     let response = next.run(request).await;

@@ -91,6 +91,7 @@ pub use install::Install;
 pub use options::Options;
 pub use pool::{CacheReservation, MemoryPool, MemoryReservation};
 pub use read::Row;
+pub use row_cache::CACHED_GROUP;
 pub use snapshot::{Chunks, Rewrite, Snapshot};
 pub use space::Space;
 pub use stats::{LATENCY_BUCKETS, LatencyHistogram, Stats, WriteProgress};

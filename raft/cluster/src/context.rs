@@ -73,6 +73,7 @@ impl Context {
     /// Returns a reader for the locally applied directory rows. It works even if the directory's replica is
     /// not open.
     pub(crate) fn directory_rows(&self) -> UnopenedRows {
+        const { assert!(DIRECTORY.0 == accord_storage::CACHED_GROUP.0) };
         UnopenedRows::new(self.store.clone(), DIRECTORY)
     }
 

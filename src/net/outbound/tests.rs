@@ -1,4 +1,4 @@
-//! Tests against scripted servers on loopback. `tests/it/client_commands.rs` covers the proxy variables.
+//! Tests against scripted servers on loopback. `tests/it/client_commands/` covers the proxy variables.
 
 use reqwest::Method;
 use tokio::io::AsyncReadExt as _;

@@ -38,6 +38,7 @@ use tokio::sync::Semaphore;
 
 use self::slots::Occupant;
 use self::slots::Slots;
+use crate::access::rates::LimitKey;
 use crate::net::Accepted;
 use crate::net::Remote;
 use crate::net::stall::StallGuard;
@@ -140,7 +141,8 @@ async fn handshake(
     let Some(port) = &app.tls.clients else {
         return Some(Stream::Plain(tcp));
     };
-    let share = Share::of_server(None).with_user(tcp.peer_addr().ok()?.ip());
+    let share =
+        Share::of_server(None).with_user(LimitKey::at(tcp.peer_addr().ok()?.ip().to_canonical()));
     let handshake = async {
         drop(app.pools.reads.turn(share).await);
         match port.accept(tcp).await? {

@@ -42,8 +42,8 @@ const GROWTH: usize = 2;
 const COPIES: usize = 2;
 /// The memory that a message, a change or a key needs besides its text, including its JSON fields.
 const ITEM_BYTES: usize = 400;
-/// The maximum wait for a scan's turn. It leaves the client time to try another node.
-const SCAN_WAIT_MAX: Duration = Duration::from_secs(3);
+/// The maximum wait for a search's turn. It leaves the client time to try another node.
+const SEARCH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The pools that reads draw from.
 pub(crate) struct ReadPools {
@@ -122,7 +122,7 @@ pub(crate) fn read(replica: &Replica, range: Range) -> Result<Messages, ReadErro
 /// advance, so the page is read with a growing limit until it ends for another reason.
 ///
 /// # Errors
-/// Like [`read`], or `Busy` if a scan has waited too long.
+/// Like [`read`], or `Busy` if a search has waited too long.
 pub(crate) async fn answer(
     pools: &ReadPools,
     replica: &Arc<Replica>,
@@ -173,11 +173,15 @@ impl Read<'_> {
         share: Share,
         is_large: bool,
     ) -> Result<Messages, ReadError> {
-        if !is_large && !matches!(self.query, Query::Search { .. }) {
-            return answer_up_to(self.replica, self.query, self.reader, self.bytes_max);
-        }
-        let turn = pools.scans.take_within(share, 1, SCAN_WAIT_MAX);
-        let turn = turn.await.ok_or(ReadError::Busy)?;
+        let turn = match self.query {
+            Query::Search { .. } => {
+                let turn = pools.scans.take_within(share, 1, SEARCH_WAIT_MAX);
+                turn.await.ok_or(ReadError::Busy)?
+            }
+            // Large reads hold their memory, which limits how many wait here.
+            _ if is_large => pools.scans.take(share, 1).await,
+            _ => return answer_up_to(self.replica, self.query, self.reader, self.bytes_max),
+        };
         let (replica, query) = (Arc::clone(self.replica), self.query.clone());
         let (reader, bytes_max) = (self.reader.map(str::to_owned), self.bytes_max);
         let found = accord_runtime::blocking(move || {

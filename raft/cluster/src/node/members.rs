@@ -97,6 +97,14 @@ impl Node {
         Ok(found.map_err(storage_error)?.unwrap_or_default())
     }
 
+    /// Returns the first server in which a user has a relation, by a stale, local read that never waits.
+    #[must_use]
+    pub fn first_server_of(&self, user: &Username) -> Option<[u8; 16]> {
+        let replica = self.groups().directory().open_replica()?;
+        let first = members::of_user(&replica.rows, user.as_str(), None, None, 1).ok()?;
+        first.first().map(|((server, _), _)| *server)
+    }
+
     /// Lists a user's relations. See [`members::of_user`].
     ///
     /// # Errors

@@ -145,7 +145,7 @@ impl FullRaft {
         is_applied.await.then(|| last.index())
     }
 
-    /// Waits until every member has stored the entry `index`. Returns false if this node stops leading.
+    /// Waits until every replica has stored the entry `index`. Returns false if this node stops leading.
     pub(crate) async fn wait_until_stored_by_all(&self, index: u64) -> bool {
         self.wait_as_leader(|metrics| {
             let mut matched = metrics.replication.iter().flatten();

@@ -47,7 +47,7 @@ impl Inquiry<'_> {
     ///
     /// Every other voter must respond, because a lost vote may be known only to its candidate, and a lost
     /// acknowledgement only to its leader. A voter that lost its disk is no longer a candidate or leader. If
-    /// it won a term earlier, then a member of the intact majority voted for it, and reports at least that
+    /// it won a term earlier, then a voter of the intact majority voted for it, and reports at least that
     /// term in a round that starts after the loss.
     pub(crate) fn promised_term(
         self,
