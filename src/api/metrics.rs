@@ -324,7 +324,8 @@ fn write_pool_metrics(text: &mut Text, app: &App) {
             text.labelled(name, "pool", pool, value(usage));
         }
     };
-    let help = "Size of a pool that servers share, in bytes or slots.";
+    let help =
+        "Size of a pool that servers share: bytes for responses and uploads, otherwise a count.";
     write("pool_capacity", help, "gauge", |it| it.capacity as f64);
     let help = "Part of a pool that is in use.";
     write("pool_used", help, "gauge", |it| it.taken as f64);

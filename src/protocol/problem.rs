@@ -40,8 +40,8 @@ use crate::delivery::Gap;
 use crate::parse::data::DataError;
 use crate::parse::query::QueryError;
 
-/// The `Retry-After` delay: about the duration of an election.
-const RETRY_AFTER_S: u32 = 1;
+/// The usual `Retry-After` delay: about the duration of an election.
+const RETRY_AFTER_S: u16 = 1;
 
 /// An error as it is reported to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +53,7 @@ pub struct Problem {
     versions: Option<Arc<Versions>>,
     /// Whether an unresponsive peer may be the cause. If so, [`Problem::with_diagnosis`] adds a diagnosis.
     needs_diagnosis: bool,
+    retry_after_s: u16,
     /// The reason why a token was rejected. Only the audit log shows it.
     token_error: Option<TokenError>,
 }
@@ -165,6 +166,7 @@ impl Problem {
             number: None,
             versions: None,
             needs_diagnosis: false,
+            retry_after_s: RETRY_AFTER_S,
             token_error: None,
         }
     }
@@ -319,13 +321,16 @@ impl Problem {
                 ),
             ),
             WriteError::Quota(exceeded) => {
-                let kind = match exceeded {
+                let detail = format!("{}.", capitalised(&error.to_string()));
+                match exceeded {
                     QuotaExceeded::StoredBytes(_) | QuotaExceeded::Channels(_) => {
-                        Kind::QUOTA_EXCEEDED
+                        Problem::new(Kind::QUOTA_EXCEEDED, detail)
                     }
-                    QuotaExceeded::WriteRate(_) => Kind::TOO_FAST,
-                };
-                Problem::new(kind, format!("{}.", capitalised(&error.to_string())))
+                    QuotaExceeded::WriteRate { wait_s, .. } => Problem {
+                        retry_after_s: wait_s,
+                        ..Problem::new(Kind::TOO_FAST, detail)
+                    },
+                }
             }
             WriteError::Deleted => Problem::of_read(ReadError::NotFound, Subject::Channel),
             WriteError::Stopping => Problem::new(
@@ -467,7 +472,7 @@ impl IntoResponse for Problem {
             HeaderValue::from_static("application/problem+json"),
         );
         if self.is_transient() {
-            headers.insert(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S));
+            headers.insert(header::RETRY_AFTER, HeaderValue::from(self.retry_after_s));
         }
         let extra_headers: &[(HeaderName, &str)] = match self.kind {
             Kind::UPGRADE_REQUIRED => &[

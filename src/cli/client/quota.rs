@@ -126,13 +126,15 @@ fn parse_count(text: &str) -> Result<Limit, String> {
 
 fn parse_size(text: &str) -> Result<Limit, String> {
     let with_unit = UNITS.iter().find_map(|(unit, factor)| {
-        let count: u64 = text.strip_suffix(unit)?.trim_end().parse().ok()?;
+        let (count, suffix) = text.split_at_checked(text.len().checked_sub(unit.len())?)?;
+        let count = suffix.eq_ignore_ascii_case(unit).then_some(count)?;
+        let count: u64 = count.trim_end().parse().ok()?;
         count.checked_mul(*factor)
     });
     match with_unit {
         Some(bytes) => Ok(Limit(Some(bytes))),
         None => parse_count(text)
-            .map_err(|_| "expected a size such as 4096, 500MB or 2GiB, or \"none\"".to_owned()),
+            .map_err(|_| "expected a whole number of bytes, KB to TB, or KiB to TiB, such as 1500MB, or \"none\"".to_owned()),
     }
 }
 
@@ -154,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_size_has_an_optional_unit() {
-        for (text, bytes) in [("0", 0), ("5KB", 5_000), ("2 GiB", 2 << 30)] {
+        for (text, bytes) in [("0", 0), ("5KB", 5_000), ("5kb", 5_000), ("2 GiB", 2 << 30)] {
             assert_eq!(parse_size(text), Ok(Limit(Some(bytes))));
         }
         assert_eq!(parse_size("none"), Ok(Limit(None)));

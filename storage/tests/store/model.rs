@@ -181,7 +181,8 @@ struct World {
     source: Source,
 }
 
-const IDS: [GroupId; 2] = [GroupId(41), GroupId(42)];
+/// Two neighbors, of which one has its rows cached.
+const IDS: [GroupId; 2] = [accord_storage::CACHED_GROUP, GroupId(1)];
 
 /// The leader, in a store that all cases share.
 struct Source {

@@ -279,7 +279,8 @@ fn the_rate_is_shared_by_all_nodes() {
             });
             let response = waited.await.unwrap();
             assert_eq!(assert_problem(&response, 429).kind, "/problems/too-fast");
-            assert_eq!(response.header("retry-after"), Some("1"));
+            let wait_s: u64 = response.header("retry-after").unwrap().parse().unwrap();
+            assert!(response.text().contains(&format!("must wait {wait_s} s")));
         }
         let deleted = write(&apis[1], &channel, "DELETE messages/1", &json!({}), "d").await;
         assert_eq!(deleted.status, 204);

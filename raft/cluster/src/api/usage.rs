@@ -15,6 +15,7 @@ pub enum QuotaExceeded {
     StoredBytes(u64),
     #[error("this server has reached its quota of {0} channels")]
     Channels(u64),
-    #[error("this server may write {0} bytes a second")]
-    WriteRate(u64),
+    /// `wait_s` is the time until the rate admits a write again, rounded up.
+    #[error("this server may write {rate} bytes a second, and must wait {wait_s} s")]
+    WriteRate { rate: u64, wait_s: u16 },
 }

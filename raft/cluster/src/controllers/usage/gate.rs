@@ -93,7 +93,9 @@ impl Gate {
             && demand.is_refusable
             && self.paid_at >= now + BURST
         {
-            return Err(QuotaExceeded::WriteRate(rate));
+            let wait = self.paid_at.saturating_sub(now + BURST);
+            let wait_s = u16::try_from(wait.as_secs() + 1).unwrap_or(u16::MAX);
+            return Err(QuotaExceeded::WriteRate { rate, wait_s });
         }
         self.charge(demand.written_bytes, now);
         Ok(())
@@ -196,8 +198,9 @@ mod tests {
     fn a_write_above_the_rate_passes_and_is_paid_for_afterwards() {
         let mut gate = gate(None, Some(100));
         assert_eq!(gate.admit(post(1_000), at(0)), Ok(()));
-        let refused = Err(QuotaExceeded::WriteRate(100));
-        assert_eq!(gate.admit(post(1), at(9_000)), refused);
+        let refused = |wait_s| Err(QuotaExceeded::WriteRate { rate: 100, wait_s });
+        assert_eq!(gate.admit(post(1), at(500)), refused(9));
+        assert_eq!(gate.admit(post(1), at(9_000)), refused(1));
         assert_eq!(gate.admit(post(1), at(9_001)), Ok(()));
     }
 }

@@ -163,7 +163,7 @@ impl Usage {
     pub(crate) fn count_refusal(&self, exceeded: QuotaExceeded) {
         let counter = match exceeded {
             QuotaExceeded::StoredBytes(_) | QuotaExceeded::Channels(_) => &self.refused_by_size,
-            QuotaExceeded::WriteRate(_) => &self.refused_by_rate,
+            QuotaExceeded::WriteRate { .. } => &self.refused_by_rate,
         };
         counter.fetch_add(1, Ordering::Relaxed);
     }
