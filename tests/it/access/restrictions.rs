@@ -75,6 +75,7 @@ const FRAMES: &[(&str, &str)] = &[
     (r#"{"type":"transact","set":{"a":1}}"#, "if"),
     (r#"{"type":"signal","data":1}"#, ""),
     (r#"{"type":"typing"}"#, ""),
+    (r#"{"type":"read","seq":1}"#, ""),
 ];
 
 /// The other inputs of writes in `docs/openapi.json`. None of them narrows or delays a write.
@@ -342,7 +343,7 @@ fn every_frame_applies_or_refuses_each_restriction() {
                 "{kind}"
             );
         }
-        for mut socket in [it.socket(&ada).await, many] {
+        for (mut socket, is_multiplexed) in [(it.socket(&ada).await, false), (many, true)] {
             let before = contents(&it.admin, channel).await;
             for (name, value) in restrictions()
                 .into_iter()
@@ -350,6 +351,9 @@ fn every_frame_applies_or_refuses_each_restriction() {
             {
                 for (frame, applied) in FRAMES {
                     let mut frame = with(frame, &name, &value);
+                    if frame["type"] == "read" && !is_multiplexed {
+                        continue;
+                    }
                     frame["channel"] = json!(channel.channel);
                     let answer = respond(&mut socket, &frame).await;
                     match name == *applied {

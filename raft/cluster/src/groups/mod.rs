@@ -30,12 +30,14 @@ use std::sync::atomic::Ordering;
 
 use accord_consensus::ConsensusOptions;
 use accord_machine::DIRECTORY;
+use accord_machine::Pos;
 use accord_machine::directory::deletion;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_storage::GroupSet;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
 use tokio::sync::watch;
 
 use crate::api::Channel;
@@ -65,7 +67,7 @@ pub(crate) struct Groups {
     pub(crate) ctx: Arc<Context>,
     pub(crate) registry: Registry,
     pub(crate) reads: ReadPools,
-    pub(crate) feeds: Feeds,
+    pub(crate) feeds: Arc<Feeds>,
     position_rounds: Arc<PositionRounds>,
     pub(crate) timers: Arc<Timers>,
     pub(crate) elections: Arc<Elections>,
@@ -118,7 +120,7 @@ impl Groups {
             ctx: Arc::clone(ctx),
             registry: Registry::default(),
             reads: ReadPools::new(options.memory.responses),
-            feeds: Feeds::default(),
+            feeds: Arc::default(),
             position_rounds: Arc::default(),
             timers: Arc::clone(timers),
             elections: Elections::new(ctx, timers),
@@ -164,6 +166,17 @@ impl Groups {
             Group::new(id, Arc::clone(&self.ctx), host, before, recovered)
         };
         self.registry.get(id, make)
+    }
+
+    /// Returns the task of a feed. See [`feed::run`].
+    pub(crate) fn feed(
+        &self,
+        channel: Arc<Channel>,
+        after: Pos,
+        hold: oneshot::Receiver<()>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (ctx, feeds) = (Arc::clone(&self.ctx), Arc::clone(&self.feeds));
+        feed::run(ctx, feeds, Arc::clone(&self.witness), channel, after, hold)
     }
 
     /// Returns all awake groups.

@@ -33,7 +33,6 @@ use crate::fair::PoolUsage;
 use crate::fair::Share;
 use crate::groups::Groups;
 use crate::groups::disk_space;
-use crate::groups::feed;
 use crate::groups::group::Group;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
@@ -408,7 +407,7 @@ impl Node {
             return Ok(Attachment { head, _hold: None });
         }
         let (hold, held) = tokio::sync::oneshot::channel();
-        let following = feed::run(Arc::clone(self.groups()), Arc::clone(channel), head, held);
+        let following = self.groups().feed(Arc::clone(channel), head, held);
         tokio::spawn(vital::task("feed", following));
         Ok(Attachment {
             head,

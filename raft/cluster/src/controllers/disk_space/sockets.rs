@@ -13,7 +13,6 @@ use tokio::sync::oneshot;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::groups::Groups;
-use crate::groups::feed;
 use crate::groups::unopened_head;
 
 /// The interval between checks whether a feed is still needed.
@@ -42,7 +41,7 @@ async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
     let after = head.unwrap_or_default().pos();
     let (_hold, held) = oneshot::channel();
     tokio::select! {
-        () = feed::run(Arc::clone(&groups), channel, after, held) => {}
+        () = groups.feed(channel, after, held) => {}
         () = wait_until_unneeded(&groups, id) => {}
     }
 }

@@ -27,7 +27,6 @@ use crate::controllers::runner::Controller;
 use crate::controllers::runner::Next;
 use crate::controllers::runner::changed;
 use crate::groups::Groups;
-use crate::groups::feed;
 use crate::groups::holding;
 
 /// The number of placement changes after which this node has released its replicas.
@@ -143,7 +142,7 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result
                 }
             };
             tokio::select! {
-                () = feed::run(Arc::clone(&groups), Arc::new(record), after, held) => {}
+                () = groups.feed(Arc::new(record), after, held) => {}
                 () = unsubscribed => {}
             }
         };

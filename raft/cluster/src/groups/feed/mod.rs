@@ -26,7 +26,6 @@ use tokio::time::Instant;
 
 use crate::api::Channel;
 use crate::context::Context;
-use crate::groups::Groups;
 use crate::groups::disk_space;
 use crate::rpc;
 use crate::rpc::Request;
@@ -36,6 +35,7 @@ use crate::rpc::feed::Follow;
 use crate::rpc::feed::FollowRequest;
 use crate::rpc::feed::Update;
 use crate::rpc::feed::WAIT_MAX;
+use crate::witness::Witness;
 use heads::FeedHeads;
 use idle::IdleFeeds;
 use watches::WatchLists;
@@ -81,14 +81,18 @@ impl Feeds {
 /// Delivers all events after `after`, until the sender of `hold` is dropped, a replica has moved to this node, or the
 /// node stops.
 pub(crate) async fn run(
-    groups: Arc<Groups>,
+    ctx: Arc<Context>,
+    feeds: Arc<Feeds>,
+    witness: Arc<Witness>,
     channel: Arc<Channel>,
     after: Pos,
     hold: oneshot::Receiver<()>,
 ) {
-    let mut stopping = groups.ctx.stopping.subscribe();
+    let mut stopping = ctx.stopping.subscribe();
     let mut follower = Follower {
-        groups: &groups,
+        ctx: &ctx,
+        feeds: &feeds,
+        witness: &witness,
         channel: &channel,
         after,
         placement: Placement::initial(&channel),
@@ -102,7 +106,9 @@ pub(crate) async fn run(
 }
 
 struct Follower<'a> {
-    groups: &'a Groups,
+    ctx: &'a Arc<Context>,
+    feeds: &'a Feeds,
+    witness: &'a Witness,
     channel: &'a Channel,
     after: Pos,
     placement: Placement,
@@ -112,7 +118,7 @@ struct Follower<'a> {
 
 impl Follower<'_> {
     async fn run(&mut self) {
-        let (ctx, idle) = (&self.groups.ctx, &self.groups.feeds.idle);
+        let (ctx, idle) = (self.ctx, &self.feeds.idle);
         let (group, mut turn) = (self.channel.group, 0);
         loop {
             let wait = idle.begin(GroupId(group));
@@ -121,7 +127,7 @@ impl Follower<'_> {
                 return;
             }
             let mut source = None;
-            if self.groups.witness.level() >= WATCH_LEVEL {
+            if self.witness.level() >= WATCH_LEVEL {
                 let after = self.after;
                 for node in self.placement.voters.iter().filter(|it| **it != ctx.node()) {
                     idle.watch(ctx, *node, &wait, Watch { group, after });
@@ -139,10 +145,10 @@ impl Follower<'_> {
     /// Polls until a poll returns nothing, or a replica has moved to this node. It polls `source` while that is healthy,
     /// and then the replicas in turn.
     async fn poll_until_idle(&mut self, mut source: Option<NodeId>, turn: &mut usize) {
-        let (ctx, id) = (&self.groups.ctx, GroupId(self.channel.group));
+        let (ctx, id) = (self.ctx, GroupId(self.channel.group));
         let (mut retry_pause, mut read_at) = (RETRY_PAUSE, Instant::now());
         loop {
-            self.groups.feeds.polls.fetch_add(1, Ordering::Relaxed);
+            self.feeds.polls.fetch_add(1, Ordering::Relaxed);
             // A node that has resigned or filled its disk still responds, but late.
             source = source.filter(|node| ctx.readable(id, &self.placement.voters).contains(node));
             let node = source.or_else(|| self.replica(*turn));
@@ -182,14 +188,14 @@ impl Follower<'_> {
 
     fn replica(&self, turn: usize) -> Option<NodeId> {
         let id = GroupId(self.channel.group);
-        let up = self.groups.ctx.readable(id, &self.placement.voters);
+        let up = self.ctx.readable(id, &self.placement.voters);
         // Start with the last replica: the first is the preferred leader, which has the most load.
         up.get((up.len().saturating_sub(1) + turn) % up.len().max(1))
             .copied()
     }
 
     fn read_placement(&mut self) {
-        let ctx = &self.groups.ctx;
+        let ctx = self.ctx;
         if let Ok(placement) = moves::placement(&ctx.directory_rows(), self.channel) {
             self.placement = placement;
         }
@@ -198,7 +204,7 @@ impl Follower<'_> {
 
     /// Whether a replica has moved to this node and replaces the feed.
     fn has_moved_here(&self) -> bool {
-        let ctx = &self.groups.ctx;
+        let ctx = self.ctx;
         self.was_elsewhere
             && self.placement.voters.contains(&ctx.node())
             && has_delivered_locally(ctx, self.channel, self.after)
