@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A server without limits has no row.
-//! - Each change of a quota increments the revision. The server is recorded for the last [`CHANGES_KEPT`] revisions.
+//! - Each change of a quota increments the revision. The server is recorded for the last `CHANGES_KEPT` revisions.
 
 use accord_types::Table;
 use bincode::{Decode, Encode};
