@@ -82,12 +82,33 @@ pub fn imports(tree: &[TextFile], source: &str) -> BTreeMap<Module, BTreeSet<Mod
         .filter_map(|file| Some((module(file.path.strip_prefix(source)?)?, file)))
         .collect();
     let known: BTreeSet<&Module> = files.keys().collect();
+    let root = tree
+        .iter()
+        .find(|file| file.path == format!("{source}lib.rs"));
+    let root = root
+        .map(|file| blank_out_prose(&file.text))
+        .unwrap_or_default();
+    let exports = paths(&root);
     let imports = files.iter().map(|(module, file)| {
         let code = blank_out_test_modules(&blank_out_prose(&file.text));
-        let paths = paths(&code).filter_map(|path| resolve(&known, module, &path));
+        let paths = paths(&code)
+            .into_iter()
+            .map(|path| original(&exports, path));
+        let paths = paths.filter_map(|path| resolve(&known, module, &path));
         (module.clone(), paths.filter(|to| to != module).collect())
     });
     imports.collect()
+}
+
+/// Replaces `crate::Name` with the path from which the crate's root exports that name.
+fn original<'a>(exports: &[Vec<&'a str>], path: Vec<&'a str>) -> Vec<&'a str> {
+    let is_export = |export: &&Vec<&str>| path[0] == "crate" && export.last() == Some(&path[1]);
+    let is_type = path[1].starts_with(char::is_uppercase);
+    match exports.iter().find(is_export).filter(|_| is_type) {
+        Some(export) if export[0] == "crate" => export.clone(),
+        Some(export) => [&["crate"], &export[..]].concat(),
+        None => path,
+    }
 }
 
 /// `None` for the crate's root, which only lists what others may use.
@@ -97,13 +118,28 @@ fn module(path: &str) -> Option<Module> {
     (path != "lib").then(|| path.split('/').map(str::to_owned).collect())
 }
 
-/// All paths with more than one part, as they are written. That of `use super::*` has one: modules within a file
-/// begin so.
-fn paths(code: &str) -> impl Iterator<Item = Vec<&str>> {
+/// Returns all paths with more than one part, with the prefixes of their braces. That of `use super::*` has one:
+/// modules within a file begin so.
+fn paths(code: &str) -> Vec<Vec<&str>> {
     let is_part = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
-    code.split(move |c| !is_part(c))
-        .map(|path| path.split("::").filter(|part| !part.is_empty()).collect())
-        .filter(|path: &Vec<&str>| path.len() > 1)
+    let (mut paths, mut prefixes) = (Vec::new(), Vec::<Vec<&str>>::new());
+    for word in code.split_inclusive(|c| !is_part(c)) {
+        let parts = word.trim_end_matches(|c| !is_part(c)).split("::");
+        let mut path = prefixes.last().cloned().unwrap_or_default();
+        let prefix_parts = path.len();
+        path.extend(parts.filter(|part| !part.is_empty()));
+        if word.ends_with("::{") {
+            prefixes.push(path);
+            continue;
+        }
+        if path.len() > prefix_parts.max(1) {
+            paths.push(path);
+        }
+        if word.ends_with('}') {
+            prefixes.pop();
+        }
+    }
+    paths
 }
 
 /// The file that a path leads to; `None` if it leads out of the crate or to its root.
@@ -192,6 +228,13 @@ mod tests {
         check(&[lib, a, part, ("b.rs", "use std::a::A;")], &[]);
         let back = ("b.rs", "fn f(a: &crate::a::part::P) {}");
         check(&[lib, a, part, back], &[&["a", "a::part", "b"]]);
+        for back in [
+            "use crate::{c::{C, D}, a::A};",
+            "use crate::a::{part, A};",
+            "use crate::A;",
+        ] {
+            check(&[lib, a, part, ("b.rs", back)], &[&["a", "a::part", "b"]]);
+        }
         let in_tests = ("b.rs", "#[cfg(test)]\nmod tests {\n    use crate::a::A;\n}");
         check(&[lib, a, part, in_tests], &[]);
         let in_prose = (

@@ -15,7 +15,6 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::codec::{self, DecodeError};
-use super::directory::{Channel, Server};
 use super::{OpResult, Operation};
 
 /// Version 2 added the newest session to `SessionUnknown`.
@@ -202,8 +201,10 @@ impl<Context> Decode<Context> for Response {
             tag::MALFORMED => Ok(Self::Malformed),
             tag::POSTED => applied::<(u64, u64, [u8; 16], bool), D>(tag, decoder),
             tag::HEAD_MISMATCH => applied::<u64, D>(tag, decoder),
-            tag::SERVER_CREATED => applied::<Server, D>(tag, decoder),
-            tag::CHANNEL_CREATED => applied::<Channel, D>(tag, decoder),
+            tag::SERVER_CREATED => applied::<([u8; 16], String), D>(tag, decoder),
+            tag::CHANNEL_CREATED => {
+                applied::<([u8; 16], [u8; 16], String, u64, Vec<u64>, u64), D>(tag, decoder)
+            }
             tag::SCHEDULED => applied::<([u8; 16], u64, bool), D>(tag, decoder),
             tag::KEY_REUSED
             | tag::NO_SUCH_SERVER..=tag::DONE
@@ -244,8 +245,8 @@ mod tests {
         Unschedule, UnscheduleRejection,
     };
     use crate::directory::{
-        ChangeRule, CreateChannel, CreateChannelAvoiding, CreateChannelRejection, CreateServer,
-        NAME_BYTES_MAX, REPLICATION_MAX, RaiseLevel, RuleRejection, SetNodes,
+        ChangeRule, Channel, CreateChannel, CreateChannelAvoiding, CreateChannelRejection,
+        CreateServer, NAME_BYTES_MAX, REPLICATION_MAX, RaiseLevel, RuleRejection, Server, SetNodes,
     };
     use crate::{COMMANDS_PER_PART_MAX, EncodedCommand, ToCommand};
 
