@@ -56,8 +56,8 @@ pub struct Progress {
     pub head: Pos,
 }
 
-/// What others on this node see of a replica's progress. It outlives the state machine, which openraft
-/// takes with it when it starts.
+/// A replica's progress, for other tasks on this node. It is separate from the state machine, which openraft
+/// owns while it runs.
 #[derive(Default)]
 pub struct Published {
     progress: watch::Sender<Progress>,
@@ -80,7 +80,7 @@ impl Published {
         &self.computed_next
     }
 
-    /// What the group has yet to do, by rows that can be read.
+    /// Returns the summary of the agenda. Its rows are already readable.
     pub fn agenda_summary(&self) -> AgendaSummary {
         *lock(&self.agenda_summary)
     }
@@ -111,10 +111,9 @@ pub trait Commits: Send + Sync + 'static {
     fn announce(&self);
     /// A snapshot brought the channel to `head`: what lies between was not handed over.
     fn skipped(&self, head: Pos);
-    /// What the group has yet to do has changed, in rows that can be read; or there is something to do
-    /// in a group that was just opened.
+    /// Called when a change to the agenda is readable, and when a group with a non-empty agenda opens.
     fn agenda_summary(&self, agenda_summary: &AgendaSummary);
-    /// These jobs will not be done.
+    /// Called with the ids of cancelled jobs.
     fn cancelled(&self, jobs: &[[u8; 16]]);
     /// Whether a socket or a feed waits for messages.
     fn has_listeners(&self) -> bool;
@@ -144,9 +143,9 @@ pub struct Applier {
     cache: storage::CacheReservation,
     /// By the rows that were handed to the store last.
     agenda_summary: AgendaSummary,
-    /// Of the outlook that was published last.
+    /// The revision of the last published agenda summary.
     published_revision: u64,
-    /// This is the directory, and it has not been seen at a level that needs the raised disk format.
+    /// True for the directory, until its feature level has raised the disk format.
     may_raise_format: bool,
     commits: Arc<dyn Commits>,
     published: Arc<Published>,

@@ -320,7 +320,7 @@ impl From<WriteError> for RuleError {
 /// A startup failure.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("node {0} is not a member of the cluster")]
+    #[error("node {0} is not in the roster of the cluster")]
     NotListed(NodeId),
     #[error("{0}")]
     Storage(#[from] storage::OpenError),

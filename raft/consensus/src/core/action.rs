@@ -1,4 +1,4 @@
-//! What comes out of the core.
+//! The actions that the core asks its driver to perform.
 //!
 //! The core relies on two things: the store makes a group's writes durable in their order, and no action is carried
 //! out after an append that the store has refused.
@@ -79,10 +79,10 @@ impl Deferred {
     }
 }
 
-/// What a leader must know of a request when the answer comes.
+/// The context of a request, which the leader needs to interpret the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Sent {
-    /// Re-admissions before it: a request may be from before its follower was detached.
+    /// The follower's readmission count at the time. It identifies requests from before the follower was detached.
     pub(super) readmissions: u64,
     pub(super) bytes: usize,
     /// Index of its last entry; none in a commit notification.

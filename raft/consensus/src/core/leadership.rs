@@ -60,7 +60,7 @@ impl Leadership {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FullRaftView {
     pub(crate) vote: Vote,
-    /// At first that of the vote on the disk, dead or alive.
+    /// Initially the leader in the stored vote, which may be dead.
     pub(crate) leader: Option<NodeId>,
     pub(crate) leads: bool,
 }

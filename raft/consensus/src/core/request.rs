@@ -77,7 +77,7 @@ pub struct FastVoteRequest {
     pub(crate) term: u64,
     /// The end of the candidate's log.
     pub(crate) last: LogId,
-    /// What the candidate knows to be committed.
+    /// The candidate's last committed entry.
     pub(crate) commit: LogId,
 }
 

@@ -4,14 +4,12 @@ use std::collections::VecDeque;
 
 use accord_types::Entry;
 
-/// Most of them. A leader has at most a few batches under way, so that more means that something is
-/// wrong.
+/// The maximum number of unapplied entries. A leader has only a few batches in flight, so more indicate a fault.
 pub(super) const ENTRIES_MAX: usize = 1_024;
-/// Most bytes of them: the largest batches that a leader has under way at a time are half as many,
-/// and those that a follower may owe it answers to are fewer still.
+/// Their maximum size. It is twice the size of a leader's batches in flight, which also bounds a follower's.
 pub(super) const BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Those after the last one that was applied, in their order.
+/// The entries after the last applied one, in log order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Unapplied {
     entries: VecDeque<Entry>,

@@ -75,18 +75,18 @@ enum Asked {
 /// Whether the answer to a request is kept on its way; it may lose something just before it takes it.
 type Keeps = Box<dyn Fn(&mut Memory, Asked) -> bool + Send + Sync>;
 
-/// What a follower holds, and what it was asked.
+/// A fake follower's log, and a record of its requests.
 #[derive(Default)]
 struct Memory {
     log: Vec<LogId>,
-    /// It answers nothing any more.
+    /// Whether the follower has stopped responding.
     is_silent: bool,
     /// Until it says yes.
     keeps: Option<Keeps>,
     is_kept: bool,
     /// The number of accepted requests that repeated entries which it already had.
     repeated: u64,
-    /// What the last heartbeat takes it to hold.
+    /// The last entry that the leader assumed in its latest heartbeat.
     believed: Option<LogId>,
     heartbeats: u64,
 }

@@ -292,8 +292,8 @@ async fn led_replica(group: &GroupHandle) -> Result<Arc<Replica>, Step> {
     })?;
     let voters = replica.consensus.voters();
     // A node that the group has removed hears of no leader.
-    let is_member = voters.is_empty() || voters.contains(&group.ctx.node());
-    if is_member && !replica.consensus.leadership().is_this_node() {
+    let is_voter = voters.is_empty() || voters.contains(&group.ctx.node());
+    if is_voter && !replica.consensus.leadership().is_this_node() {
         // On timeout, the coordinator tries another replica.
         let _ = timeout(LEADER_WAIT, group.caught_up(Consistency::Linearizable)).await;
     }
