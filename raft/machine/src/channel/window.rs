@@ -307,6 +307,9 @@ pub(super) fn is_stored(
         key_hash: key_hash(username, key),
         fingerprint: CLEARED,
     };
+    if state.packed_keys.is_newest(state.head, &keyed.key_hash) {
+        return Ok(true);
+    }
     let found = KeyLookup::find(state.rows, state.head, state.packed_keys, keyed)?;
     Ok(found.live.is_some())
 }

@@ -33,6 +33,9 @@ const BLOCK_BITS: u32 = GENERATION_BLOCKS.ilog2();
 const PREFIX_BITS: u32 = 42;
 /// The bits of an entry above these bytes select its bucket. A full bucket has about 6 KiB.
 const ENTRY_BYTES: usize = 6;
+const ENTRY_BITS: u32 = 48;
+/// After two interpolations, an entry of a full bucket is rarely further from its estimated position than this.
+const NEAR_ENTRIES: usize = 8;
 const BUCKET_VERSION: u8 = 1;
 /// The time for which buckets stay cached after a merge. A channel with fewer than 100 messages per second reads them
 /// for each batch, and leaves the memory to busier ones.
@@ -244,6 +247,52 @@ fn decode_entry(bucket: u8, [a, b, c, d, e, f]: [u8; ENTRY_BYTES]) -> u64 {
 }
 
 /// Returns the number of stored entries below `entry`, which belongs to their bucket.
+///
+/// A busy channel's buckets do not fit into the processor's cache, so a binary search would wait for memory at most of
+/// its steps. Hashes are uniform, so two interpolations find the right cache line instead.
 fn count_below(stored: &[[u8; ENTRY_BYTES]], entry: u64) -> usize {
-    stored.partition_point(|other| decode_entry(bucket_of(entry), *other) < entry)
+    let (wanted, Some(last)) = (entry % (1 << ENTRY_BITS), stored.len().checked_sub(1)) else {
+        return 0;
+    };
+    let is_below = |other: &[u8; ENTRY_BYTES]| decode_entry(0, *other) < wanted;
+    let expected = |value: u64| {
+        let position = (u128::from(value) * stored.len() as u128) >> ENTRY_BITS;
+        usize::try_from(position).unwrap_or(last)
+    };
+    let first = expected(wanted);
+    let second = (2 * first).saturating_sub(expected(decode_entry(0, stored[first])));
+    let near = second.min(last).saturating_sub(NEAR_ENTRIES)..last.min(second + NEAR_ENTRIES);
+    // A client can choose keys whose hashes are not uniform.
+    let range = match (is_below(&stored[near.start]), is_below(&stored[near.end])) {
+        (false, _) => 0..near.start,
+        (true, false) => near,
+        (true, true) => near.end..stored.len(),
+    };
+    range.start + stored[range].partition_point(is_below)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn interpolation_finds_what_a_binary_search_does(
+            mut entries in prop::collection::vec(0..1_u64 << ENTRY_BITS, 0..300),
+            skew in 0..ENTRY_BITS,
+            mut wanted in prop::collection::vec(0..1_u64 << ENTRY_BITS, 10),
+        ) {
+            entries.iter_mut().step_by(2).for_each(|entry| *entry >>= skew);
+            entries.sort_unstable();
+            let encode = |entry: &u64| *entry.to_be_bytes().last_chunk::<ENTRY_BYTES>().unwrap();
+            let stored: Vec<_> = entries.iter().map(encode).collect();
+            wanted.extend(entries.iter().chain(&[0, (1 << ENTRY_BITS) - 1]));
+            for wanted in wanted {
+                let below = entries.partition_point(|entry| *entry < wanted);
+                prop_assert_eq!(count_below(&stored, wanted | (31 << ENTRY_BITS)), below);
+            }
+        }
+    }
 }

@@ -28,6 +28,8 @@ pub(in crate::channel) struct PackedKeys {
     /// The range as the last batch has written it.
     written: Option<KeyRange>,
     index: Index,
+    /// A copy of the newest key with its timestamp. A pipelined post usually `follows` it.
+    newest: Option<(KeyHash, u64)>,
 }
 
 /// The `seq` and timestamp of the oldest stored key, and the `seq` of the newest.
@@ -64,6 +66,7 @@ impl PackedKeys {
             range,
             written: range,
             index: Index::default(),
+            newest: None,
         })
     }
 
@@ -87,6 +90,14 @@ impl PackedKeys {
         })
     }
 
+    /// Returns true if this is the newest key and still live. It reads no row, so `false` proves nothing.
+    pub(super) fn is_newest(&self, head: &Head, key_hash: &KeyHash) -> bool {
+        let newest = self.range.zip(self.newest);
+        newest.is_some_and(|(range, (hash, timestamp_ms))| {
+            hash == *key_hash && is_live(head, range.newest, timestamp_ms)
+        })
+    }
+
     /// Stores the key of the message that was just posted.
     pub(super) fn store(
         &mut self,
@@ -101,6 +112,7 @@ impl PackedKeys {
             oldest: self.range.map_or((seq, clock_ms), |range| range.oldest),
             newest: seq,
         });
+        self.newest = Some((*key_hash, clock_ms));
         Block::append(overlay, key_hash, record, last != Some(block))
     }
 
