@@ -733,6 +733,7 @@ type Settings = Options & {
     reachability: Reachability;
     pingMs: number;
     readinessMs: number;
+    heartbeats: boolean;
     timeoutMs: number;
 };
 type Route = {
@@ -742,9 +743,13 @@ type Route = {
     era?: string;
 };
 type MeRoute = {
-    onState(): void;
-    onFrame(frame: MeFrame): void;
-    onDialFailure(): void;
+    onState: () => void;
+    onFrame: (frame: MeFrame) => void;
+    /**
+     * Takes a head from a joined channel's own frames.
+     */
+    onHead: (channel: string | undefined, seq: number) => void;
+    onDialFailure: () => void;
 };
 type MarkRoute = {
     onState(): void;

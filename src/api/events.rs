@@ -195,7 +195,7 @@ impl Events {
         let of_read = |error| Problem::of_read(error, Subject::Channel);
         self.start_page_read();
         let page = self.catch_up.page().await.map_err(of_read)?;
-        self.apply_page(&page)
+        self.apply_page(*page)
     }
 
     /// Waits for events and returns the next chunk, or `None` when the stream has ended.
@@ -289,7 +289,7 @@ impl Events {
 
     fn handle_page_result(&mut self, page: Page) {
         let problem = match page {
-            Ok(page) => match self.apply_page(&page) {
+            Ok(page) => match self.apply_page(*page) {
                 Ok(()) => return,
                 Err(problem) => problem,
             },
@@ -300,7 +300,7 @@ impl Events {
         self.has_ended = true;
     }
 
-    fn apply_page(&mut self, page: &Replayed) -> Result<(), Problem> {
+    fn apply_page(&mut self, page: Replayed) -> Result<(), Problem> {
         consume_page(&mut self.subscription, page, |pos, frame| {
             self.out.event(&frame, Some(pos))
         })?;

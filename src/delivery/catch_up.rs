@@ -3,8 +3,13 @@
 //! A stalled client pins its last page in memory until it is disconnected. Pages therefore have a small byte
 //! limit, regardless of the maximum message size.
 
+use super::Cursor;
+use super::encode::Framing;
+use super::tail::EncodedPage;
+use super::tail::Tail;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinError;
 
 use accord_raft::Channel;
 use accord_raft::Consistency;
@@ -32,6 +37,8 @@ const EVENTS_MAX: usize = 128;
 const PAGE_BYTES_MAX: usize = 48 << 10;
 /// The memory reserved before a page is read. The read corrects it. A page holds it until it has been sent.
 const PAGE_MEMORY_BYTES: usize = 128 << 10;
+/// A page with more text than this is encoded on a blocking thread, where it delays no other task.
+const LARGE_PAGE_BYTES: usize = 256 << 10;
 /// The delay before a failed read is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -41,7 +48,7 @@ pub type Page = Result<Box<Replayed>, ReadError>;
 
 #[derive(Default)]
 pub struct Replayed {
-    events: Committed,
+    encoded: EncodedPage,
     /// The position of the channel's last change when the page was read.
     changed_at: Pos,
     /// The changes that this page and the earlier pages of its replay include.
@@ -120,6 +127,8 @@ impl CatchUp {
             reader: subscription.reader().map(Box::from),
             changed_at: subscription.changed_at(),
             state_at: subscription.state_at(),
+            tail: Arc::clone(subscription.tail()),
+            framing: subscription.framing(),
             replay: Replay {
                 after: cursor.pos,
                 has_changes: cursor.has_changes,
@@ -139,17 +148,21 @@ impl CatchUp {
         };
         let read = (&mut read.0).await;
         self.state = CatchUpState::CaughtUp;
-        let (memory, read) = read.map_err(|error| match error.try_into_panic() {
-            // Propagate the panic to close the connection.
-            Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => ReadError::Stopping,
-        })?;
+        let (memory, read) = read.map_err(stopped)?;
         self.state = CatchUpState::Sending(Box::new(memory));
         let page = read?;
         self.previous = page
             .included
-            .map(|included| Box::new((page.events.through, included)));
+            .map(|included| Box::new((page.encoded.through, included)));
         Ok(page)
+    }
+}
+
+/// Propagates a task's panic, to close the connection. Otherwise the runtime has cancelled the task.
+fn stopped(error: JoinError) -> ReadError {
+    match error.try_into_panic() {
+        Ok(panic) => std::panic::resume_unwind(panic),
+        Err(_) => ReadError::Stopping,
     }
 }
 
@@ -162,6 +175,8 @@ struct PageRequest {
     /// See [`Subscription::state_at`].
     state_at: Option<Pos>,
     replay: Replay,
+    tail: Arc<Tail>,
+    framing: Framing,
 }
 
 impl PageRequest {
@@ -195,7 +210,7 @@ impl PageRequest {
                     changed_at: found.extent.changed_at,
                     included: included
                         .or((has_changes && found.next > Some(after)).then_some(first)),
-                    events: found.into_replayed(after),
+                    encoded: self.encode(found.into_replayed(after)).await?,
                 }))
             }
             Ok(_) | Err(ReadError::NoLeader | ReadError::Busy) => {
@@ -205,12 +220,25 @@ impl PageRequest {
                 )]
                 tokio::time::sleep(RETRY_DELAY).await;
                 Ok(Box::new(Replayed {
-                    events: Committed::empty(after),
+                    encoded: self.encode(Committed::empty(after)).await?,
                     included,
                     ..Replayed::default()
                 }))
             }
             Err(error) => Err(error),
+        }
+    }
+
+    async fn encode(&self, page: Committed) -> Result<EncodedPage, ReadError> {
+        #[cfg(feature = "planted-bugs")]
+        let page = super::planted::without_first(&page);
+        let bytes: usize = page.events().map(|event| event.text_bytes()).sum();
+        let cursor = Cursor::new(self.replay.after, self.replay.has_changes);
+        let (tail, framing) = (Arc::clone(&self.tail), self.framing);
+        let encode = move || tail.encode_page(&page, cursor, framing);
+        match bytes > LARGE_PAGE_BYTES {
+            true => tokio::task::spawn_blocking(encode).await.map_err(stopped),
+            false => Ok(encode()),
         }
     }
 
@@ -268,15 +296,12 @@ pub enum Gap {
 /// Returns a [`Gap`] if the era has changed or the channel is deleted.
 pub fn consume_page(
     subscription: &mut Subscription,
-    page: &Replayed,
+    page: Replayed,
     out: impl FnMut(Pos, Bytes),
 ) -> Result<(), Gap> {
     if let Some(gap) = subscription.tail().ring().ended_by() {
         return Err(gap);
     }
-    let events = &page.events;
-    #[cfg(feature = "planted-bugs")]
-    let events = &super::planted::without_first(events);
-    subscription.consume(events, page.changed_at, out);
+    subscription.consume(page.encoded, page.changed_at, out);
     Ok(())
 }

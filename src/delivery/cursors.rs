@@ -6,6 +6,8 @@
 use accord_raft::machine::Pos;
 use uuid::Uuid;
 
+use super::events::EventReader;
+
 /// The last position that a connection has sent or skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
@@ -46,6 +48,8 @@ struct Slot {
     is_lent: bool,
     /// Whether the session needs to poll the channel.
     is_due: bool,
+    /// Only a multiplexed socket has its reader here.
+    events: Option<EventReader>,
 }
 
 impl Cursors {
@@ -59,6 +63,7 @@ impl Cursors {
                 cursor: Cursor::default(),
                 is_lent: false,
                 is_due: true,
+                events: None,
             };
             self.0.insert(index, slot);
         }
@@ -86,6 +91,16 @@ impl Cursors {
     pub fn reclaim(&mut self, channel: Uuid) -> Option<Cursor> {
         let slot = self.get_mut(channel)?;
         std::mem::take(&mut slot.is_lent).then_some(slot.cursor)
+    }
+
+    pub(super) fn listen(&mut self, channel: Uuid, reader: EventReader) {
+        if let Some(slot) = self.get_mut(channel) {
+            slot.events = Some(reader);
+        }
+    }
+
+    pub(super) fn events(&mut self, channel: Uuid) -> Option<&mut EventReader> {
+        self.get_mut(channel)?.events.as_mut()
     }
 
     pub fn set_due(&mut self, channel: Uuid) {

@@ -16,7 +16,6 @@ use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use uuid::Uuid;
 
-use super::encode::Framing;
 use super::lock;
 use super::outlet::Outlet;
 use super::outlet::deliver;
@@ -115,7 +114,7 @@ impl Fanout {
         }
     }
 
-    /// Schedules delivery of the new messages in `tail` to all sockets.
+    /// Schedules delivery of the new messages and events in `tail` to all sockets.
     pub fn announce(&self, tail: &Arc<Tail>) {
         let Ok(here) = Handle::try_current() else {
             // The process is shutting down.
@@ -137,21 +136,11 @@ impl Fanout {
         }
     }
 
-    /// Wakes the multiplexed sockets for an ephemeral event in `channel`. Other sockets wait on the event
-    /// channel directly.
-    pub fn wake_multiplexed(&self, channel: Uuid) {
-        self.wake(channel, |outlet| outlet.framing() == Framing::Named);
-    }
-
     pub fn wake_for_signals(&self, channel: Uuid) {
-        self.wake(channel, Outlet::has_changes);
-    }
-
-    fn wake(&self, channel: Uuid, is_wanted: impl Fn(&Outlet) -> bool) {
         let shards = lock(&self.state).shards.clone();
         for shard in shards {
             let outlets = lock(&shard.outlets).clone();
-            let wanted = outlets.iter().filter(|outlet| is_wanted(outlet));
+            let wanted = outlets.iter().filter(|outlet| outlet.has_changes());
             wanted.for_each(|outlet| outlet.wake(channel));
         }
     }
@@ -235,6 +224,7 @@ impl Shard {
 mod tests {
     use super::super::tests::hub;
     use super::*;
+    use crate::delivery::encode::Framing;
     use crate::delivery::tests::push;
     use crate::delivery::websocket::FLUSH_BYTES_MAX;
     use crate::net::shared::tests::pair;

@@ -17,6 +17,7 @@
 mod catch_up;
 mod cursors;
 pub mod encode;
+mod events;
 mod fanout;
 mod outlet;
 #[cfg(feature = "planted-bugs")]
@@ -473,7 +474,7 @@ mod tests {
         old.changed(&mut out).await;
         assert_eq!(old.read(100, &mut out), ReadResult::Behind);
         assert_eq!(
-            consume_page(&mut old, &Replayed::default(), |_, _| ()),
+            consume_page(&mut old, Replayed::default(), |_, _| ()),
             Err(Gap::EraChanged)
         );
         let mut new = hub.join(CHANNEL, Uuid::nil());
@@ -481,7 +482,7 @@ mod tests {
         assert_eq!(new.head(), Pos::of(0));
         hub.deleted(CHANNEL);
         assert_eq!(
-            consume_page(&mut new, &Replayed::default(), |_, _| ()),
+            consume_page(&mut new, Replayed::default(), |_, _| ()),
             Err(Gap::Deleted)
         );
     }

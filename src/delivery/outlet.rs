@@ -2,13 +2,17 @@
 //!
 //! A session with no pending output delegates its connection and lends its cursors. A fan-out task then
 //! writes new messages directly to the socket and advances the cursor. This is a quarter cheaper than waking
-//! each session. The session reclaims the cursor before it reads the channel itself.
+//! each session. A multiplexed socket gets its ephemeral events and heartbeats in the same way. The session
+//! reclaims the cursor before it reads the channel itself.
 //!
 //! Invariants:
 //! - The bytes of different frames are never interleaved.
 //! - A direct write starts right after the cursor, and the reclaimed cursor includes that write.
 //! - The session is woken for any message that cannot be written directly.
 
+use super::events::EventsRead;
+use super::websocket::FLUSH_BYTES_MAX;
+use super::websocket::encode_frames;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -55,6 +59,10 @@ struct WriteState {
     has_partial_write: bool,
     /// Whether the socket has asked for changes, and so for signals, in any channel.
     has_changes: bool,
+    /// Whether anything was written since the last [`Outlet::write_if_silent`].
+    has_written: bool,
+    /// The node's readiness, until the session has taken it.
+    readiness: Option<bool>,
     /// Whether the session has a pending wakeup.
     needs_wakeup: bool,
     session: Option<Waker>,
@@ -149,27 +157,66 @@ impl Outlet {
     /// cursor before and after the write and the size of the messages, or `None` if nothing was written.
     fn write_directly(&self, news: &mut impl MessageSource) -> Option<(Cursor, Cursor, usize)> {
         let (channel, mut state) = (news.channel(), self.state());
-        let is_free = state.is_delegated && state.unsent.is_empty() && !state.has_partial_write;
-        let lent = state.cursors.lent(channel).filter(|_| is_free);
+        let lent = state.cursors.lent(channel).filter(|_| state.is_free());
         let found = lent.and_then(|lent| Some((lent, news.after(lent, self.framing)?)));
         let Some((cursor, (mut bytes, upto))) = found else {
             state.wake_session(channel);
             return None;
         };
+        // Events are read after the messages and sent before them, so that `typing` never follows its message.
+        let has_events = state.prepend_events(channel, &mut bytes);
         let size = bytes.len();
         if size == 0 {
             return None;
         }
-        // Count an error as zero bytes sent. The session determines whether the socket is full or closed.
-        let sent = self.stream().try_write(&bytes).unwrap_or(0);
-        if sent < size || self.stream().needs_flush() {
+        let (sent, is_complete) = self.try_write(&mut state, &bytes);
+        if !is_complete {
             state.wake_session(channel);
         }
-        (sent > 0).then(|| {
+        // Messages can be read again, but events cannot.
+        (sent > 0 || has_events).then(|| {
             state.cursors.lend(channel, upto);
             state.unsent = bytes.split_off(sent);
             (cursor, upto, size)
         })
+    }
+
+    /// Writes encoded frames if the socket is idle, and nothing else was written since the last call.
+    pub fn write_if_silent(&self, bytes: &Bytes) {
+        let mut state = self.state();
+        if std::mem::take(&mut state.has_written) || !state.is_free() {
+            return;
+        }
+        let (sent, is_complete) = self.try_write(&mut state, bytes);
+        if !is_complete {
+            state.unsent = bytes.slice(sent..);
+            state.wake();
+        }
+    }
+
+    /// Asks the session to send the node's readiness. A socket with pending sends is never idle, but needs it too.
+    pub fn report_readiness(&self, is_ready: bool) {
+        let mut state = self.state();
+        state.readiness = Some(is_ready);
+        state.wake();
+    }
+
+    pub fn take_readiness(&self) -> Option<bool> {
+        self.state().readiness.take()
+    }
+
+    /// Whether the socket has been sent the message `seq` of a channel, or has joined after it.
+    pub fn has_sent(&self, channel: Uuid, seq: u64) -> bool {
+        let lent = self.state().cursors.lent(channel);
+        lent.is_some_and(|cursor| cursor.pos.seq >= seq)
+    }
+
+    /// Returns the number of bytes accepted, and whether all have reached the kernel.
+    fn try_write(&self, state: &mut WriteState, bytes: &[u8]) -> (usize, bool) {
+        state.has_written = true;
+        // Count an error as zero bytes sent. The session determines whether the socket is full or closed.
+        let sent = self.stream().try_write(bytes).unwrap_or(0);
+        (sent, sent == bytes.len() && !self.stream().needs_flush())
     }
 
     fn stream(&self) -> &SharedStream {
@@ -218,8 +265,32 @@ pub fn deliver(
 }
 
 impl WriteState {
+    fn is_free(&self) -> bool {
+        self.is_delegated && self.unsent.is_empty() && !self.has_partial_write
+    }
+
+    /// Puts a channel's pending events before `bytes`. Returns true if there were any.
+    fn prepend_events(&mut self, channel: Uuid, bytes: &mut Bytes) -> bool {
+        let (reader, mut events) = (self.cursors.events(channel), Vec::new());
+        if reader.is_some_and(|it| it.read(FLUSH_BYTES_MAX, &mut events) == EventsRead::Partly) {
+            self.wake_session(channel);
+        }
+        if !events.is_empty() {
+            let events = encode_frames(&events);
+            *bytes = match bytes.is_empty() {
+                true => events,
+                false => [&events[..], bytes].concat().into(),
+            };
+        }
+        !events.is_empty()
+    }
+
     fn wake_session(&mut self, channel: Uuid) {
         self.cursors.set_due(channel);
+        self.wake();
+    }
+
+    fn wake(&mut self) {
         self.needs_wakeup = true;
         if let Some(session) = self.session.take() {
             session.wake();
@@ -273,6 +344,7 @@ impl AsyncWrite for Connection {
         self.poll_write_after_flush(context, |stream, state| {
             let written = stream.try_write(bytes)?;
             state.has_partial_write = written < bytes.len();
+            state.has_written = true;
             Ok(written)
         })
     }
@@ -292,12 +364,15 @@ impl AsyncWrite for Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::delivery::events::EphemeralEvent;
+    use crate::delivery::events::EventReader;
     use crate::net::shared::tests::Client;
     use crate::net::shared::tests::pair;
     use std::sync::atomic::AtomicU64;
     use std::sync::atomic::Ordering;
     use tokio::io::AsyncReadExt as _;
     use tokio::io::AsyncWriteExt as _;
+    use tokio::sync::broadcast;
 
     /// The seq that marks a frame written by the session itself, rather than a message.
     const WORD: u64 = 0;
@@ -375,6 +450,42 @@ mod tests {
             outlet.news().await;
             assert_eq!(reclaim(&outlet), None);
         }
+    }
+
+    #[tokio::test]
+    async fn events_precede_messages_and_wake_no_idle_session() {
+        let (stream, mut client) = pair(true).await;
+        let (outlet, events) = (seated(stream), broadcast::Sender::new(4));
+        outlet.cursors(|cursors| cursors.listen(ID, EventReader::new(events.subscribe())));
+        lend(&outlet, 0);
+        for head in [0, 1] {
+            events.send(EphemeralEvent::Frame("{}".into())).unwrap();
+            assert_eq!(deliver_to(&outlet, &AtomicU64::new(head)), head);
+            assert_eq!(
+                client.read_u32().await.unwrap().to_be_bytes(),
+                *b"\x81\x02{}"
+            );
+        }
+        assert_eq!(read(&mut client).await, 1);
+        assert!(!outlet.state().needs_wakeup);
+        assert!(outlet.has_sent(ID, 1) && !outlet.has_sent(ID, 2));
+    }
+
+    #[tokio::test]
+    async fn only_a_silent_and_idle_socket_gets_a_heartbeat() {
+        let (stream, mut client) = pair(false).await;
+        let outlet = seated(stream);
+        let heartbeat = |number: u64| outlet.write_if_silent(&frame(100 + number).into());
+        heartbeat(0);
+        lend(&outlet, 0);
+        (1..=3).for_each(heartbeat);
+        heartbeat(4);
+        deliver_to(&outlet, &AtomicU64::new(1));
+        (5..=6).for_each(heartbeat);
+        for expected in [101, 103, 1, 106] {
+            assert_eq!(read(&mut client).await, expected);
+        }
+        assert!(!outlet.state().needs_wakeup);
     }
 
     #[tokio::test]

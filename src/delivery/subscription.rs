@@ -1,27 +1,23 @@
 //! A connection's subscription to a channel. It holds a cursor and a wakeup signal, but no queue.
 
+use super::events::EventReader;
+use super::tail::EncodedPage;
 use std::sync::Arc;
 
 use accord_raft::Channel;
-use accord_raft::machine::Committed;
 use accord_raft::machine::Pos;
-use accord_raft::machine::channel::{Change, ChangeKind, Event};
 use accord_raft::names::Username;
 use bytes::Bytes;
-use tokio::sync::broadcast;
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::Hub;
 use super::cursors::Cursor;
-use super::encode;
 use super::encode::Framing;
 use super::fanout::ShardSlot;
 use super::outlet::Outlet;
 use super::ring::ReadResult;
 use super::signals::SignalWindow;
-use super::tail::EPHEMERAL_EVENTS_MAX;
-use super::tail::EphemeralEvent;
 use super::tail::Tail;
 use crate::presence::Name;
 use crate::presence::Occupancy;
@@ -32,7 +28,8 @@ pub struct Subscription {
     hub: Arc<Hub>,
     tail: Arc<Tail>,
     woken: watch::Receiver<Pos>,
-    events: Option<broadcast::Receiver<EphemeralEvent>>,
+    /// A multiplexed socket keeps its reader in the outlet instead, for direct writes.
+    events: Option<EventReader>,
     cursor: Cursor,
     /// The position of the channel's last change when the subscription started or last read a page. The events
     /// up to it are read from storage, because the tail may hold text that has been deleted since.
@@ -148,30 +145,15 @@ impl Subscription {
     /// Passes the frames of a page that follows the cursor to `out`, and advances the cursor.
     pub(super) fn consume(
         &mut self,
-        page: &Committed,
+        page: EncodedPage,
         changed_at: Pos,
         mut out: impl FnMut(Pos, Bytes),
     ) {
-        for (event, mut frame) in page.events().zip(encode::frames(page, &self.hub.names)) {
-            match (event, &mut self.progress) {
-                (
-                    Event::Change(Change {
-                        kind: ChangeKind::Snapshot(snapshot),
-                        ..
-                    }),
-                    Some(progress),
-                ) => {
-                    progress.state_at = Some(snapshot.pos);
-                    self.tail
-                        .frame(self.framing(), std::slice::from_mut(&mut frame));
-                }
-                _ => {
-                    frame = self
-                        .tail
-                        .convert(self.cursor, self.framing(), event.pos(), frame)
-                }
-            }
-            out(event.pos(), frame);
+        if let Some(progress) = &mut self.progress {
+            progress.state_at = page.state_at.or(progress.state_at);
+        }
+        for (pos, frame) in page.frames {
+            out(pos, frame);
         }
         self.cursor = self.cursor.moved_to(page.through);
         self.changed_at = self.changed_at.max(changed_at);
@@ -232,7 +214,7 @@ impl Subscription {
         frames
     }
 
-    fn framing(&self) -> Framing {
+    pub(super) fn framing(&self) -> Framing {
         self.seat
             .as_ref()
             .map_or(Framing::Bare, |seat| seat.outlet().framing())
@@ -240,7 +222,16 @@ impl Subscription {
 
     /// Enables ephemeral events. Called by [`Hub::with_events`], which also supplies the earlier deltas.
     pub(super) fn with_events(&mut self) {
-        self.events = Some(self.tail.events(self.framing()));
+        let reader = self.tail.events(self.framing());
+        match self.multiplexed() {
+            Some(outlet) => outlet.cursors(|cursors| cursors.listen(self.tail.id, reader)),
+            None => self.events = Some(reader),
+        }
+    }
+
+    fn multiplexed(&self) -> Option<&Outlet> {
+        let outlet = self.seat.as_ref().map(ShardSlot::outlet);
+        outlet.filter(|outlet| outlet.framing() == Framing::Named)
     }
 
     /// Appends the frames after the cursor to `out` and advances the cursor.
@@ -263,19 +254,11 @@ impl Subscription {
     /// Appends pending events to `out`, up to about one full event buffer. Returns true if any events were
     /// lost.
     pub fn read_events(&mut self, out: &mut Vec<Bytes>) -> bool {
-        let Some(events) = &mut self.events else {
-            return false;
-        };
-        let mut has_missed = false;
-        for _ in 0..=EPHEMERAL_EVENTS_MAX {
-            match events.try_recv() {
-                Ok(event) => event.append_to(out),
-                // The receiver resumes at the oldest buffered event.
-                Err(broadcast::error::TryRecvError::Lagged(_)) => has_missed = true,
-                Err(_) => break,
-            }
+        let mut read = |reader: Option<&mut EventReader>| reader.is_some_and(|it| it.read_all(out));
+        match self.multiplexed() {
+            Some(outlet) => outlet.cursors(|cursors| read(cursors.events(self.tail.id))),
+            None => read(self.events.as_mut()),
         }
-        has_missed
     }
 
     /// Appends the new signals that fit into the connection's window to `out`, and drops the others. Call this only
@@ -309,17 +292,13 @@ impl Subscription {
         };
         let event = async {
             match &mut self.events {
-                Some(events) => events.recv().await,
+                Some(events) => events.next(out).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             () = news => {}
-            event = event => {
-                if let Ok(event) = event {
-                    event.append_to(out);
-                }
-            }
+            () = event => {}
         }
     }
 }

@@ -4,6 +4,10 @@
 //! subscribers of a channel share one [`Tail`], whose locks are held only for a few loads and stores. Idle
 //! sockets are not woken for messages; [`Fanout`] writes to them directly.
 
+use super::events::EPHEMERAL_EVENTS_MAX;
+use super::events::EphemeralEvent;
+use super::events::EventReader;
+use accord_raft::machine::channel::{ChangeKind, Event};
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::sync::MutexGuard;
@@ -46,28 +50,18 @@ use crate::presence::DisplayNames;
 use crate::presence::Report;
 use crate::telemetry::counters::Counters;
 
-/// The capacity of the ephemeral event buffer. A connection that lags further loses events.
-pub(super) const EPHEMERAL_EVENTS_MAX: usize = 64;
-
 /// After the last signal, a channel wakes its subscribers a few more times, for those whose windows were full. It
 /// then drops the buffered signals.
 const SIGNAL_RETRY_DELAY: Duration = Duration::from_millis(400);
 const SIGNAL_RETRIES: u32 = 2;
 
-/// An entry of the ephemeral event buffer.
-#[derive(Clone, Debug)]
-pub(super) enum EphemeralEvent {
-    Frame(Bytes),
-    Frames(Arc<[Bytes]>),
-}
-
-impl EphemeralEvent {
-    pub(super) fn append_to(self, out: &mut Vec<Bytes>) {
-        match self {
-            EphemeralEvent::Frame(frame) => out.push(frame),
-            EphemeralEvent::Frames(frames) => out.extend_from_slice(&frames),
-        }
-    }
+/// A page of history as one connection sends it.
+#[derive(Debug, Default)]
+pub(super) struct EncodedPage {
+    pub(super) frames: Vec<(Pos, Bytes)>,
+    pub(super) through: Pos,
+    /// The position of the page's snapshot of the state, if it has one.
+    pub(super) state_at: Option<Pos>,
 }
 
 /// The delivery state of one channel, shared by its subscribers on this node.
@@ -140,7 +134,7 @@ impl Tail {
     }
 
     /// Sends an ephemeral event to the connections that have events enabled.
-    pub fn event(&self, event: &Bytes) {
+    pub fn event(self: &Arc<Self>, event: &Bytes) {
         self.send(Framing::Bare, || EphemeralEvent::Frame(event.clone()));
         self.send(Framing::Named, || {
             EphemeralEvent::Frame(named(event, self.id))
@@ -148,15 +142,15 @@ impl Tail {
     }
 
     /// Like [`Tail::event`], but drops the frame if a large channel has had too many.
-    pub(super) fn typing(&self, frame: &Bytes) {
+    pub(super) fn typing(self: &Arc<Self>, frame: &Bytes) {
         let is_admitted = lock(&self.typing).admit(frame, self.subscribers(), Instant::now());
         if is_admitted {
             self.event(frame);
         }
     }
 
-    /// Sends a presence report as one event, which wakes each connection once.
-    pub(super) fn presence(&self, report: &Report) {
+    /// Sends a presence report as one event, which each connection gets in one write.
+    pub(super) fn presence(self: &Arc<Self>, report: &Report) {
         for (framing, notices) in [
             (Framing::Bare, &report.changes[..]),
             (Framing::Named, report.for_multiplexed()),
@@ -173,13 +167,14 @@ impl Tail {
     }
 
     /// Encodes an event only if a connection with this framing listens.
-    fn send(&self, framing: Framing, encode: impl FnOnce() -> EphemeralEvent) {
+    fn send(self: &Arc<Self>, framing: Framing, encode: impl FnOnce() -> EphemeralEvent) {
         if let Some(events) = self.events[framing as usize].get()
             && events.receiver_count() > 0
             && events.send(encode()).is_ok()
             && framing == Framing::Named
         {
-            self.fanout.wake_multiplexed(self.id);
+            // Other connections wait on the event channel themselves.
+            self.fanout.announce(self);
         }
     }
 
@@ -229,11 +224,10 @@ impl Tail {
         lock(&self.signals)
     }
 
-    pub(super) fn events(&self, framing: Framing) -> broadcast::Receiver<EphemeralEvent> {
+    pub(super) fn events(&self, framing: Framing) -> EventReader {
         let events = &self.events[framing as usize];
-        events
-            .get_or_init(|| broadcast::Sender::new(EPHEMERAL_EVENTS_MAX))
-            .subscribe()
+        let events = events.get_or_init(|| broadcast::Sender::new(EPHEMERAL_EVENTS_MAX));
+        EventReader::new(events.subscribe())
     }
 
     pub(super) fn heads(&self) -> watch::Receiver<Pos> {
@@ -268,14 +262,33 @@ impl Tail {
         reading
     }
 
-    /// Adds the fields to the frame at `pos` that only some connections get.
-    pub(super) fn convert(
+    /// Encodes a page of history for a connection. It takes milliseconds if the page has a large snapshot.
+    pub(super) fn encode_page(
         &self,
+        page: &Committed,
         cursor: Cursor,
         framing: Framing,
-        pos: Pos,
-        mut frame: Bytes,
-    ) -> Bytes {
+    ) -> EncodedPage {
+        let mut encoded = EncodedPage {
+            through: page.through,
+            ..EncodedPage::default()
+        };
+        for (event, mut frame) in page.events().zip(encode::frames(page, &self.names)) {
+            if let Event::Change(change) = event
+                && let ChangeKind::Snapshot(snapshot) = &change.kind
+            {
+                encoded.state_at = Some(snapshot.pos);
+                self.frame(framing, std::slice::from_mut(&mut frame));
+            } else {
+                frame = self.convert(cursor, framing, event.pos(), frame);
+            }
+            encoded.frames.push((event.pos(), frame));
+        }
+        encoded
+    }
+
+    /// Adds the fields to the frame at `pos` that only some connections get.
+    fn convert(&self, cursor: Cursor, framing: Framing, pos: Pos, mut frame: Bytes) -> Bytes {
         if cursor.has_changes && pos.change == 0 {
             frame = positioned(&frame, pos);
         }

@@ -1,4 +1,4 @@
-//! Limits the `typing` frames of a large channel, each of which wakes every subscriber. No I/O; time is an argument.
+//! Limits the `typing` frames of a large channel, each of which is written to every subscriber. No I/O; time is an argument.
 //!
 //! Excess frames are dropped, not delayed. A late frame could follow the user's message, and show the user as typing
 //! again.
@@ -37,7 +37,7 @@ impl TypingLimit {
         if subscribers <= SMALL_CHANNEL_MAX {
             return true;
         }
-        // A channel gets 1,000 wakeups a second, and at least one frame.
+        // A channel gets 1,000 writes a second, and at least one frame.
         let cost = Duration::from_millis(subscribers.min(1_000) as u64);
         let paid_at = self.paid_at.map_or(now, |at| at.max(now)) + cost;
         if paid_at > now + cost * BURST_MAX {

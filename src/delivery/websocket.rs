@@ -26,6 +26,15 @@ pub fn encode_frames(frames: &[Bytes]) -> Bytes {
     out.into()
 }
 
+/// Encodes only the header of a text frame whose payload has this size.
+pub fn encode_header(payload_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEADER_BYTES_MAX);
+    let empty = text(&Bytes::new());
+    let written = empty.header().format(payload_bytes as u64, &mut out);
+    written.expect("writing to a Vec cannot fail");
+    out
+}
+
 /// Wraps a payload in a raw text frame, which skips UTF-8 validation for each socket. The payload must be
 /// valid UTF-8: either this node encoded it as JSON, or validated it on receipt from a peer.
 pub fn text(frame: &Bytes) -> Frame {

@@ -1,5 +1,6 @@
 //! The state that all requests and sockets of this node share.
 
+use super::heartbeats::Heartbeats;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,6 +37,7 @@ pub struct App {
     pub history: History,
     pub watchers: Watchers,
     pub marks: Merger,
+    pub heartbeats: Heartbeats,
     pub agents: Arc<Agents>,
     pub executor: Executor,
     pub counters: Arc<Counters>,

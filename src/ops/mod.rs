@@ -8,6 +8,7 @@ pub mod app;
 pub mod change;
 pub mod create;
 pub mod drain;
+pub mod heartbeats;
 pub mod jobs;
 pub mod lists;
 pub mod marks;

@@ -9,11 +9,11 @@ use accord_raft::capacity_for_one_user;
 
 use crate::config::memory::MemoryLimits;
 
-/// The number of reads that start in one pass of the scheduler. A page of history takes up to 0.3 ms, so they delay
-/// other tasks by a few milliseconds at most.
-const READS_MAX: usize = 16;
-/// The number of joins in flight. A running join uses several kilobytes, a queued one far less.
-const JOINS_MAX: usize = 1_024;
+/// The number of reads that start in one pass of the scheduler, for each of its threads. A page of history or a batch
+/// of joins takes up to a millisecond, so they delay each step of another request by a few milliseconds at most.
+const READS_PER_THREAD: usize = 4;
+/// The number of joins in flight, for each thread. Their responses from peers arrive together, and delay other tasks.
+const JOINS_PER_THREAD: usize = 128;
 /// The number of changes to the directory that this node has in flight. Every node applies them one after another,
 /// and a check of rights may have to wait for that.
 const DIRECTORY_WRITES_MAX: usize = 128;
@@ -38,10 +38,10 @@ pub struct Pools {
 }
 
 impl Pools {
-    pub fn new(memory: &MemoryLimits) -> Pools {
+    pub fn new(memory: &MemoryLimits, threads: usize) -> Pools {
         Pools {
-            reads: Pool::new(READS_MAX),
-            joins: Pool::new(JOINS_MAX),
+            reads: Pool::new(READS_PER_THREAD * threads),
+            joins: Pool::new(JOINS_PER_THREAD * threads),
             joined: Pool::new(memory.joins),
             event_streams: Pool::new(capacity_for_one_user(EVENT_STREAMS_MAX)),
             directory_writes: Pool::new(DIRECTORY_WRITES_MAX),

@@ -119,9 +119,18 @@ impl Presence {
         is_accepted
     }
 
-    /// Sends updates to peers and reports to `listeners`. Runs until the future is dropped.
-    pub async fn run(&self, node: &Node, listeners: &impl Listeners) {
-        tokio::join!(self.send_to_peers(node), self.publish(node, listeners));
+    /// Sends updates to peers and reports to `listeners`. Runs until the future is dropped. `is_joining` tells
+    /// whether a server has joins that wait for their turn.
+    pub async fn run(
+        &self,
+        node: &Node,
+        listeners: &impl Listeners,
+        is_joining: impl Fn(&ServerId) -> bool,
+    ) {
+        tokio::join!(
+            self.send_to_peers(node),
+            self.publish(node, listeners, is_joining)
+        );
     }
 
     /// Runs a send loop for each peer, and restarts the loops when the cluster's nodes change. If that cancels an
@@ -151,10 +160,15 @@ impl Presence {
         }
     }
 
-    async fn publish(&self, node: &Node, listeners: &impl Listeners) {
+    async fn publish(
+        &self,
+        node: &Node,
+        listeners: &impl Listeners,
+        is_joining: impl Fn(&ServerId) -> bool,
+    ) {
         let mut pacer = Pacer::default();
         loop {
-            match self.report_due(&mut pacer, listeners).await {
+            match self.report_due(&mut pacer, listeners, &is_joining).await {
                 true => pause(TICK).await,
                 false => drop(timeout_at(node.next_beat(), self.changed.notified()).await),
             }
@@ -162,7 +176,12 @@ impl Presence {
     }
 
     /// Sends the reports of one tick. Returns false if there were none, and none is waiting.
-    async fn report_due(&self, pacer: &mut Pacer, listeners: &impl Listeners) -> bool {
+    async fn report_due(
+        &self,
+        pacer: &mut Pacer,
+        listeners: &impl Listeners,
+        is_joining: impl Fn(&ServerId) -> bool,
+    ) -> bool {
         let (changed, mut unheard) = (lock(&self.state).tick(self.now()), Vec::new());
         for channel in changed {
             match listeners.audience(channel) {
@@ -172,7 +191,7 @@ impl Presence {
         }
         let is_busy = !(pacer.is_idle() && unheard.is_empty());
         // A channel without an audience is reported too, because it may have gained one since.
-        for channel in pacer.tick().into_iter().chain(unheard) {
+        for channel in pacer.tick(is_joining).into_iter().chain(unheard) {
             let report = lock(&self.state).roster.report(channel, self.now());
             listeners.notify(channel, &report);
             tokio::task::consume_budget().await;
@@ -272,9 +291,9 @@ mod tests {
                 let mut lists = sockets.lists.borrow_mut();
                 lists.entry(channel).or_default().push(joined.collect());
             }
-            presence.report_due(&mut pacer, &sockets).await;
+            presence.report_due(&mut pacer, &sockets, |_| false).await;
         }
-        while presence.report_due(&mut pacer, &sockets).await {}
+        while presence.report_due(&mut pacer, &sockets, |_| false).await {}
         let lists = sockets.lists.take();
         assert!(lists.values().flatten().all(|list| list.len() == 90));
         let frames = sockets.frames.get();

@@ -16,6 +16,8 @@ use super::ServerId;
 const WRITES_PER_TICK: usize = 500;
 /// A long backlog raises the budget to this fraction of it. Presence would otherwise lag by minutes on a full node.
 const BACKLOG_DIVISOR: usize = 100;
+/// A server whose joins are queueing gets this fraction of its share. The next joins would outdate its reports.
+const JOINING_DIVISOR: usize = 10;
 
 /// The subscribers of a channel on this node.
 #[derive(Clone, Copy, Debug)]
@@ -59,13 +61,18 @@ impl Pacer {
 
     /// Returns the channels to report in this tick, beginning with the servers that need the least. A server without
     /// debt always gets a report.
-    pub fn tick(&mut self) -> Vec<GroupId> {
-        let mut queues: Vec<_> = self.servers.values_mut().collect();
-        queues.sort_unstable_by_key(|queue| queue.demand());
-        let demand: usize = queues.iter().map(|queue| queue.demand()).sum();
+    pub fn tick(&mut self, is_joining: impl Fn(&ServerId) -> bool) -> Vec<GroupId> {
+        let mut queues: Vec<_> = self.servers.iter_mut().collect();
+        queues.sort_unstable_by_key(|(_, queue)| queue.demand());
+        let demand: usize = queues.iter().map(|(_, queue)| queue.demand()).sum();
         let (mut budget, mut due) = (WRITES_PER_TICK.max(demand / BACKLOG_DIVISOR), Vec::new());
-        for (servers_left, queue) in (1..=queues.len()).rev().zip(queues) {
-            let share = (budget / servers_left).clamp(1, queue.demand());
+        for (servers_left, (server, queue)) in (1..=queues.len()).rev().zip(queues) {
+            let divisor = if is_joining(server) {
+                JOINING_DIVISOR
+            } else {
+                1
+            };
+            let share = (budget / servers_left / divisor).clamp(1, queue.demand());
             budget = budget.saturating_sub(share);
             queue.spend(share, &mut due);
         }
@@ -112,29 +119,38 @@ mod tests {
         for _ in 0..2 {
             (0..600).for_each(|channel| push(&mut pacer, 1, channel, 25));
         }
-        assert_eq!(pacer.tick().len(), WRITES_PER_TICK / 25);
+        assert_eq!(pacer.tick(|_| false).len(), WRITES_PER_TICK / 25);
         push(&mut pacer, 2, 1_000, 50);
-        let due = pacer.tick();
+        let due = pacer.tick(|_| false);
         assert_eq!(due[0], GroupId(1_000));
         assert_eq!(due[1..], Vec::from_iter((20..38).map(GroupId)));
         let mut rest = 0;
         while !pacer.is_idle() {
-            rest += pacer.tick().len();
+            rest += pacer.tick(|_| false).len();
         }
         assert_eq!(rest, 600 - 38);
+    }
+
+    #[test]
+    fn only_a_server_whose_joins_queue_is_reported_more_slowly() {
+        let mut pacer = Pacer::default();
+        (0..1_000).for_each(|channel| push(&mut pacer, u8::from(channel >= 400), channel, 5));
+        let due = pacer.tick(|server| server[0] == 0);
+        let joining = due.iter().filter(|channel| channel.0 < 400).count();
+        assert_eq!((joining, due.len()), (5, WRITES_PER_TICK / 5));
     }
 
     #[test]
     fn every_quiet_server_is_reported_at_once_even_beyond_the_budget() {
         let mut pacer = Pacer::default();
         (0..200).for_each(|server| push(&mut pacer, server, server.into(), 10));
-        assert_eq!(pacer.tick().len(), 200);
+        assert_eq!(pacer.tick(|_| false).len(), 200);
     }
 
     #[test]
     fn a_long_backlog_raises_the_budget() {
         let mut pacer = Pacer::default();
         (0..10_000).for_each(|channel| push(&mut pacer, 1, channel, 40));
-        assert_eq!(pacer.tick().len(), 10_000 / BACKLOG_DIVISOR);
+        assert_eq!(pacer.tick(|_| false).len(), 10_000 / BACKLOG_DIVISOR);
     }
 }

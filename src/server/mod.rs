@@ -23,6 +23,8 @@ mod roster;
 mod router;
 mod routes;
 
+use crate::ops::heartbeats::Heartbeats;
+use accord_raft::Share;
 use std::io;
 use std::io::Write as _;
 use std::sync::Arc;
@@ -203,7 +205,7 @@ pub async fn serve(
     {
         hub.names.enable(&node);
     }
-    let pools = Pools::new(&memory);
+    let pools = Pools::new(&memory, Handle::current().metrics().num_workers());
     let siblings = Siblings::new(config.tls.scheme(), config.web.page.then(|| node.roster()));
     let app = Arc::new(App {
         node: node.clone(),
@@ -222,6 +224,7 @@ pub async fn serve(
         },
         watchers: Watchers::default(),
         marks: Merger::default(),
+        heartbeats: Heartbeats::default(),
         agents,
         executor,
         counters,
@@ -250,6 +253,7 @@ pub async fn serve(
     let guarding = tokio::spawn(vital::task("credentials", refresh_credentials(app.clone())));
     let presence = tokio::spawn(vital::task("presence", share_presence(app.clone())));
     let watching = tokio::spawn(vital::task("memberships", watch_memberships(app.clone())));
+    let beating = tokio::spawn(vital::task("heartbeats", send_heartbeats(app.clone())));
     let following = async {
         let draining = roster::drain_when_asked(&app, config.moves.drain_time);
         tokio::join!(draining, roster::report_differences(&app, &config)).0
@@ -268,6 +272,7 @@ pub async fn serve(
         accord_raft::exit(1);
     });
     readiness.abort();
+    beating.abort();
     tidying.abort();
     Notifier::from_environment().stopping();
     stop(&app, &phase, result.is_err()).await;
@@ -343,10 +348,15 @@ async fn watch_memberships(app: Arc<App>) {
     tokio::join!(app.marks.run(&app), app.watchers.run(&app));
 }
 
+async fn send_heartbeats(app: Arc<App>) {
+    app.heartbeats.run(|| app.ready().is_ok()).await;
+}
+
 /// Exchanges presence with the other nodes, and notifies local sockets of changes.
 async fn share_presence(app: Arc<App>) {
     let hub = &app.hub;
-    hub.presence.run(&app.node, &**hub).await;
+    let is_joining = |server: &_| app.pools.joins.has_waiting(Share::of_server(Some(server)));
+    hub.presence.run(&app.node, &**hub, is_joining).await;
 }
 
 /// Periodically evicts the tails of idle channels while the tail memory is over its limit.

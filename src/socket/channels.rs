@@ -27,7 +27,7 @@ pub trait Channels: Send + 'static {
 
     /// Registers the outlet through which fan-out tasks write directly to the socket. Called before the loop
     /// starts.
-    fn seat(&mut self, outlet: &Arc<Outlet>);
+    fn seat(&mut self, app: &App, outlet: &Arc<Outlet>);
 
     /// Appends unsent frames to `out`, up to about one flush. Returns true if more are ready.
     fn gather(&mut self, sender: &mut Sender, out: &mut Out) -> bool;

@@ -17,6 +17,7 @@ mod unacked;
 pub mod upgrade;
 pub mod wire;
 
+use accord_raft::machine::directory::MARKS_LEVEL;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -151,8 +152,8 @@ async fn start(
     Ok((None, Cursor::new(extent.pos, asked.resume.has_changes), era))
 }
 
-/// Handles `GET /api/connect?username=&me=`. The socket uses `accord.v1` even if the client did not request that
-/// subprotocol.
+/// Handles `GET /api/connect?username=&me=&heartbeats=&joined_heads=`. The socket uses `accord.v1` even if the client
+/// did not request that subprotocol.
 pub async fn connect_many(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -163,6 +164,11 @@ pub async fn connect_many(
         username(&query, caller.name(), caller.name_parser(&app.access))?,
         query.flag("me", false)?,
     );
+    let level = app.node.feature_level();
+    let options = multiplex::Options {
+        has_heartbeats: query.flag("heartbeats", false)? && level >= MARKS_LEVEL,
+        has_joined_heads: query.flag("joined_heads", true)?,
+    };
     app.check_accepts_streams()?;
     let upgrade = Upgrade::of(&request)?;
     let permit = Permit::new(
@@ -189,11 +195,11 @@ pub async fn connect_many(
         sender.app.node.id(),
         sender.session,
         sender.username.as_str(),
-        sender.app.node.feature_level(),
+        level,
     );
     Ok(accept(
         upgrade,
-        Session::new(sender, Multiplex::new(me), vec![hello], slot),
+        Session::new(sender, Multiplex::new(me, options), vec![hello], slot),
     ))
 }
 
@@ -226,7 +232,7 @@ fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
             return;
         };
         let outlet = Outlet::new(Some(stream.into()), C::FRAMING);
-        session.channels.seat(&outlet);
+        session.seat(&outlet);
         let mut wire = session.wire(Connection(outlet), read).await;
         session.run(&mut wire).await;
     });

@@ -12,6 +12,7 @@
 //! Invariants: sends are submitted in arrival order, and a message is sent only if it directly follows the
 //! cursor.
 
+use crate::delivery::Outlet;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ pub struct Session<C> {
     /// This field and `channels` are boxed so that the socket's task fits in 2 KiB. The allocator's next size
     /// class is a quarter larger.
     sender: Box<Sender>,
-    pub channels: Box<C>,
+    channels: Box<C>,
     out: Out,
     /// Whether the connection needs a flush even if `out` is empty.
     must_flush: bool,
@@ -105,6 +106,10 @@ impl<C: Channels> Session<C> {
             sender: Box::new(sender),
             channels: Box::new(channels),
         }
+    }
+
+    pub fn seat(&mut self, outlet: &Arc<Outlet>) {
+        self.channels.seat(&self.sender.app, outlet);
     }
 
     /// Wraps a connection in a WebSocket. `read` holds the bytes already read from it. The frame limit

@@ -103,7 +103,7 @@ impl Channels for Single {
     const FRAMING: Framing = Framing::Bare;
     type Change = Change;
 
-    fn seat(&mut self, outlet: &Arc<Outlet>) {
+    fn seat(&mut self, _: &App, outlet: &Arc<Outlet>) {
         if let Some(subscription) = &mut self.subscription {
             subscription.seat(Arc::clone(outlet));
         }
@@ -205,7 +205,7 @@ impl Channels for Single {
             (Change::SendResult(receipt), _) => self.respond(sender, receipt, out),
             (Change::Page(page), Some(subscription)) => {
                 let before = out.len();
-                consume_page(subscription, &*page?, |_, frame| out.push(frame))
+                consume_page(subscription, *page?, |_, frame| out.push(frame))
                     .map_err(|gap| Problem::from(gap).close())?;
                 sender
                     .app

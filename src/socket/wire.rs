@@ -6,6 +6,7 @@
 //! - A client can read the close code. The socket briefly reads and discards further input, because closing
 //!   with unread data would reset the connection.
 
+use crate::delivery::websocket::encode_header;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -140,10 +141,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
         self.stream.flush().await.map_err(fault)?;
         self.has_partial_frame = true;
         let io = self.stream.get_mut().connection();
-        let bytes = encode_frames(frames);
-        let written = match bytes.len() <= 2 * FLUSH_BYTES_MAX {
-            true => io.write_all(&bytes).await,
-            false => Box::pin(write_with_progress(io, &bytes)).await,
+        let written = match frames {
+            [frame] if frame.len() > 2 * FLUSH_BYTES_MAX => Box::pin(write_large(io, frame)).await,
+            _ => io.write_all(&encode_frames(frames)).await,
         };
         written.map_err(|_| Fault::Gone)?;
         self.has_partial_frame = false;
@@ -227,12 +227,11 @@ impl From<Fault> for Option<Close> {
     }
 }
 
-/// Fails as soon as the client stops reading, so that a large frame does not hold its memory for long.
-async fn write_with_progress(
-    io: &mut (impl AsyncWrite + Unpin),
-    bytes: &[u8],
-) -> std::io::Result<()> {
-    for chunk in bytes.chunks(FLUSH_BYTES_MAX) {
+/// Writes a frame without copying it. Fails as soon as the client stops reading, so that the frame does not hold its
+/// memory for long.
+async fn write_large(io: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> std::io::Result<()> {
+    let header = encode_header(frame.len());
+    for chunk in std::iter::once(&header[..]).chain(frame.chunks(FLUSH_BYTES_MAX)) {
         tokio::time::timeout(FLUSH_TIMEOUT, io.write_all(chunk)).await??;
     }
     Ok(())

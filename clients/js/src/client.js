@@ -67,6 +67,7 @@ export class Accord extends Emitter {
       pingMs,
       timeoutMs,
       readinessMs: options.pingMs ?? READINESS_MS,
+      heartbeats: options.pingMs === undefined,
       reachability: new Reachability(),
       nodes: new Nodes(shuffle),
       tokens: new Tokens(token),

@@ -15,11 +15,18 @@ import { ABNORMAL, Socket } from "./socket.js";
  *   reachability: import("./reachability.js").Reachability,
  *   pingMs: number,
  *   readinessMs: number,
+ *   heartbeats: boolean,
  *   timeoutMs: number,
  * }} Settings
  */
 /** @typedef {{onState(): void, onFrame(frame: ServerFrame): void, isReplaying: boolean, era?: string}} Route */
-/** @typedef {{onState(): void, onFrame(frame: MeFrame): void, onDialFailure(): void}} MeRoute */
+/**
+ * @typedef {object} MeRoute
+ * @property {() => void} onState
+ * @property {(frame: MeFrame) => void} onFrame
+ * @property {(channel: string | undefined, seq: number) => void} onHead Takes a head from a joined channel's own frames.
+ * @property {() => void} onDialFailure
+ */
 /** @typedef {{onState(): void, onFrame(frame: ServerFrame): boolean}} MarkRoute */
 
 /** Accord's own close codes are this plus an HTTP status. */
@@ -181,8 +188,10 @@ export class Connection {
     // Once known, the name is always sent: one user's pending messages must not leave under another's token.
     const { username } = this.state;
     this.hasMe = this.wantsMe;
+    const me = this.hasMe && { me: true, joined_heads: false };
+    const query = { username, ...me, heartbeats: this.#settings.heartbeats || undefined };
     this.#socket = new Socket(
-      withQuery(`${url.replace("http", "ws")}/api/connect`, { username, me: this.hasMe || undefined }),
+      withQuery(`${url.replace("http", "ws")}/api/connect`, query),
       this.#token,
       { pingMs: this.#settings.pingMs, timeoutMs: () => this.#timeoutMs },
       (frame) => this.#receive(frame, url),
@@ -209,6 +218,7 @@ export class Connection {
   #receive(frame, url) {
     this.#settings.reachability.onFrame();
     const isForMark = this.marks?.onFrame(frame);
+    if (frame.type === "message" || frame.type === "joined") this.me?.onHead(frame.channel, frame.seq);
     if (frame.type === "hello") {
       this.features = frame.features ?? [];
       this.#wasUnready = false;
@@ -251,16 +261,17 @@ export class Connection {
   }
 
   /**
-   * A node that is cut off from its peers still answers pings. Older nodes report that only over HTTP.
+   * A node that is cut off from its peers still answers pings. With heartbeats, it reports that unasked.
+   * Older nodes report it only over HTTP.
    * @param {string} url
    */
   #watch(url) {
-    const { nodes, readinessMs, timeoutMs } = this.#settings;
+    const { nodes, heartbeats, readinessMs, timeoutMs } = this.#settings;
     const socket = this.#socket;
     this.#readiness.set(readinessMs, async () => {
       const hasChoice = nodes.urls.length > 1;
       if (this.features.includes("readiness")) {
-        if (hasChoice) this.send({ type: "ping", readiness: true });
+        if (hasChoice && !heartbeats) this.send({ type: "ping", readiness: true });
         return this.#watch(url);
       }
       const isUnreadyNow = hasChoice && (await isUnready(url, timeoutMs));

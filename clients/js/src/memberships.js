@@ -18,6 +18,8 @@ export const MY_CHANNELS = "/api/me/channels";
 const RECORDED_MAX = 10_000;
 /** No frame announces that an upgrade was finalized. */
 const RECHECK_MS = 60_000;
+/** The heads of joined channels are collected this long, so that a busy channel does not redraw the list each time. */
+const HEADS_MS = 500;
 
 /**
  * Made by `accord.memberships()`.
@@ -32,6 +34,10 @@ export class Memberships extends StateEmitter {
   /** @type {Update[] | undefined} The updates since the request of the list in flight. */
   #recorded;
   #retry = new Timer();
+  /** @type {Map<string, number>} The heads of joined channels that no item has taken yet. */
+  #heads = new Map();
+  #headsTimer = new Timer();
+  #areHeadsDue = false;
   /** Whether the cluster has ever returned a list. */
   #isSupported = false;
   #isProbing = false;
@@ -54,6 +60,11 @@ export class Memberships extends StateEmitter {
     connection.me = {
       onState: () => this.#restart(),
       onFrame: (frame) => this.#receive(frame),
+      onHead: (channel = "", seq) => {
+        this.#heads.set(channel, Math.max(seq, this.#heads.get(channel) ?? 0));
+        if (!this.#areHeadsDue) this.#headsTimer.set(HEADS_MS, () => this.#applyHeads());
+        this.#areHeadsDue = true;
+      },
       onDialFailure: () => this.#probe(),
     };
     this.#restart();
@@ -71,6 +82,8 @@ export class Memberships extends StateEmitter {
     const { status } = this.#connection.state;
     this.#retry.clear();
     this.#recorded = undefined;
+    this.#applyHeads();
+    this.#heads.clear();
     if (status === "closed") this.update({ status });
     else if (this.state.status === "ready") this.update({ status: "loading" });
     if (status === "connected") this.#load(0);
@@ -137,7 +150,19 @@ export class Memberships extends StateEmitter {
   #receive(update) {
     if (this.#recorded && this.#recorded.length <= RECORDED_MAX) this.#recorded.push(update);
     if (apply(this.#items, update)) this.update({ channels: [...this.#items.values()] });
-    if (update.type === "channel_added") this.#marks.review();
+    if (update.type !== "channel_added") return;
+    this.#applyHeads();
+    this.#marks.review();
+  }
+
+  /** The head of an unlisted channel is kept, because a message can overtake `channel_added`. */
+  #applyHeads() {
+    this.#headsTimer.clear();
+    this.#areHeadsDue = false;
+    for (const [channel, seq] of this.#heads) {
+      if (this.#items.has(channel)) this.#heads.delete(channel);
+      this.#receive({ type: "head", channel, seq });
+    }
   }
 }
 

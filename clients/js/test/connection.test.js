@@ -166,7 +166,19 @@ it("a refused POST reports its key if an earlier attempt may have taken effect",
   }
 });
 
-it("a reader asks for readiness on the socket, if the node offers that", async (t) => {
+it("a client with heartbeats sends no ping, and follows the node's reports", async (t) => {
+  const { accord, fetches, receive, sent, sockets, tick } = await scripted(t);
+  assert.match(sockets[0].url, /heartbeats=true/);
+  await receive("hello", { node: 1, features: ["readiness"] });
+  for (const ready of [...Array(10), false, undefined, true, false, undefined, false]) {
+    await tick(2_200);
+    assert.deepEqual([accord.state.status, sent("ping")], ["connected", []]);
+    await receive("pong", { ready });
+  }
+  assert.deepEqual([fetches(), accord.state.reason], [[], "the node cannot serve requests"]);
+});
+
+it("a reader with its own `pingMs` asks for readiness on the socket, if the node offers that", async (t) => {
   const { accord, fetches, receive, sent, tick } = await scripted(t, { pingMs: 10_000 });
   await receive("hello", { node: 1, features: ["readiness"] });
   for (const [round, ready] of [false, true, false, false].entries()) {

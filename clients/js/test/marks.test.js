@@ -52,6 +52,22 @@ test("frames that overtake the list are applied to it", async (t) => {
   assert.deepEqual(counts(list), [[9, 2, 7]]);
 });
 
+test("a joined channel's messages advance its head, also before it is listed", async (t) => {
+  const script = await scripted(t);
+  const list = await follow(script);
+  script.answers.push(page([item()]));
+  await script.hello();
+  let redraws = 0;
+  list.on("state", () => redraws++);
+  await script.receive("joined", { seq: 7 });
+  for (const seq of [6, 7, 8, 9]) await script.receive("message", { seq });
+  await script.receive("message", { channel: OTHER, seq: 6 });
+  await script.tick(500);
+  assert.deepEqual([counts(list), redraws], [[[9, 2, 7]], 1]);
+  await script.receive("channel_added", item({ id: OTHER }));
+  assert.deepEqual(counts(list)[1], [6, 2, 4]);
+});
+
 test("a reconnect replaces the list, and retention's messages stay read", async (t) => {
   const script = await scripted(t);
   const list = await follow(script);
@@ -72,7 +88,10 @@ test("a connected client reconnects to the same node to follow its channels", as
   const list = script.accord.memberships();
   await script.tick(1000);
   await script.hello();
-  assert.equal(script.sockets[1].url, "ws://one.invalid/api/connect?username=sample-a&me=true");
+  assert.equal(
+    script.sockets[1].url,
+    "ws://one.invalid/api/connect?username=sample-a&me=true&joined_heads=false&heartbeats=true",
+  );
   assert.deepEqual(counts(list), [[5, 2, 3]]);
 });
 

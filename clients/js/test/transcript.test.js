@@ -23,5 +23,7 @@ it("the client behaves as in the benchmark's transcript", () => {
 
 // The client of 4c2ba67 has recorded this transcript.
 it("with a node without features, the client behaves as the released one", () => {
-  assert.equal(record(), readFileSync(join(TRANSCRIPTS, "released.jsonl"), "utf8"));
+  // Such a node ignores these parameters.
+  const actual = record().replaceAll("&joined_heads=false&heartbeats=true", "");
+  assert.equal(actual, readFileSync(join(TRANSCRIPTS, "released.jsonl"), "utf8"));
 });

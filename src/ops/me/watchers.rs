@@ -6,13 +6,18 @@
 //! Invariant: a mailbox holds at most one head per watched channel, [`CHANGES_MAX`] changes, as many marks, and
 //! [`DEPARTURES_KEPT`] departures.
 
+use crate::delivery::Outlet;
+use accord_raft::Visibility;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::Mutex;
+use std::sync::OnceLock;
+use std::sync::Weak;
 use std::time::Duration;
+use uuid::Uuid;
 
 use accord_raft::Heads;
 use accord_raft::MarkCursor;
@@ -61,6 +66,8 @@ pub struct Mailbox {
     has_news: Notify,
     /// The departures up to this number happened before the socket opened.
     old_departures: u64,
+    /// Set if the client takes the heads of joined channels from their messages.
+    outlet: OnceLock<Weak<Outlet>>,
 }
 
 impl Mailbox {
@@ -70,7 +77,22 @@ impl Mailbox {
             own_marks: Mutex::default(),
             has_news: Notify::new(),
             old_departures,
+            outlet: OnceLock::new(),
         }
+    }
+
+    /// Omits each head that the socket has already been sent as a message.
+    pub fn skip_sent_heads(&self, outlet: &Arc<Outlet>) {
+        self.outlet.get_or_init(|| Arc::downgrade(outlet));
+    }
+
+    fn knows_head(&self, listed: &Listed, seq: u64) -> bool {
+        // A head also returns a direct conversation to the list of a user who has left it.
+        let outlet = self.outlet.get();
+        let outlet = outlet.filter(|_| listed.visibility != Visibility::Direct);
+        outlet
+            .and_then(Weak::upgrade)
+            .is_some_and(|outlet| outlet.has_sent(Uuid::from_bytes(listed.channel.id), seq))
     }
 
     /// Makes the feed ignore a mark that the socket has sent itself, because it gets a confirmation instead.
@@ -314,7 +336,8 @@ impl Watchers {
             if let Some(watched) = channels.get_mut(group).filter(is_due) {
                 watched.head = head.seq;
                 let ids = (watched.listed.channel.server, watched.listed.channel.id);
-                for mailbox in watched.mailboxes.values() {
+                let mailboxes = watched.mailboxes.values();
+                for mailbox in mailboxes.filter(|it| !it.knows_head(&watched.listed, head.seq)) {
                     mailbox.post(|news| news.heads.extend([(ids, head.seq)]));
                 }
             }

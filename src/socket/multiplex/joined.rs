@@ -206,7 +206,7 @@ impl Joined {
         let consumed = page
             .map_err(|error| Problem::of_read(error, Subject::Channel))
             .and_then(|page| {
-                Ok(consume_page(&mut entry.subscription, &page, |_, frame| {
+                Ok(consume_page(&mut entry.subscription, *page, |_, frame| {
                     out.push(frame)
                 })?)
             });

@@ -1,14 +1,19 @@
 //! The joins that are in flight on one socket.
 //!
-//! Each join runs in its own task. It may wait for a leader, and other sockets may wait for the tail that it
-//! attaches. It must therefore make progress even while its session is blocked on a slow client.
+//! Joins that arrive together form a *batch*, which takes one turn and runs in one task. Their responses then share
+//! a write. A join may wait for a leader, and other sockets may wait for the tail that it attaches. It must therefore
+//! make progress even while its session is blocked on a slow client.
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 use std::time::Duration;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::mpsc::unbounded_channel;
 
 use accord_raft::Permit;
 use accord_raft::ReadError;
@@ -38,9 +43,11 @@ use crate::protocol::request::Request;
 use crate::protocol::resume::Resume;
 use crate::socket::sender::Sender;
 
-/// The time after which a join releases its turn. Such a join is probably waiting for a leader, and
-/// continues without blocking other joins.
-const PERMIT_HOLD_MAX: Duration = Duration::from_millis(500);
+/// The maximum number of joins in a batch. Starting them takes about a millisecond.
+const BATCH_JOINS_MAX: usize = 16;
+/// The time after which a batch releases its turn. Its remaining joins are probably waiting for a leader, and
+/// continue without blocking other joins.
+const PERMIT_HOLD_MAX: Duration = Duration::from_millis(200);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The memory limit for the deferred frames of one socket.
 const DEFERRED_BYTES_MAX: usize = 2 << 20;
@@ -50,12 +57,34 @@ const CHANNELS_PER_CONNECTION: usize = 50;
 
 /// The join tasks of one socket, and the frames that wait for them.
 pub struct Joining {
-    tasks: JoinSet<FinishedJoin>,
+    /// `None` while no join is in flight, which keeps an idle socket small.
+    batches: Option<Box<Batches>>,
     /// The frames that arrived for each channel while its join was in flight.
     deferred: BTreeMap<Uuid, Vec<Deferred>>,
     deferred_bytes: usize,
     /// The extra connections charged to this socket, based on its peak number of channels.
     connections: Vec<Vec<ConnectionGuard>>,
+}
+
+struct Batches {
+    /// The joins that have no task yet, each with its slot among the node's joined channels.
+    queued: Vec<(Join, Permit)>,
+    tasks: JoinSet<()>,
+    /// The socket's limit of channels bounds these.
+    sender: UnboundedSender<Box<FinishedJoin>>,
+    finished: UnboundedReceiver<Box<FinishedJoin>>,
+}
+
+impl Default for Batches {
+    fn default() -> Batches {
+        let (sender, finished) = unbounded_channel();
+        Batches {
+            queued: Vec::new(),
+            tasks: JoinSet::new(),
+            sender,
+            finished,
+        }
+    }
 }
 
 struct Deferred {
@@ -88,7 +117,7 @@ pub enum Failure {
 impl Joining {
     pub fn new() -> Joining {
         Joining {
-            tasks: JoinSet::new(),
+            batches: None,
             deferred: BTreeMap::new(),
             deferred_bytes: 0,
             connections: Vec::new(),
@@ -103,15 +132,14 @@ impl Joining {
         self.deferred.contains_key(&channel)
     }
 
-    /// Starts a join. `channels` is the number of channels that the socket already has.
+    /// Queues a join for [`Joining::start`]. `channels` is the number of channels that the socket already has.
     pub fn begin(&mut self, sender: &Sender, join: Join, channels: usize) -> Result<(), Problem> {
         // The nonce stays in memory until the join ends, so apply the usual length limit.
         join.nonce
             .as_deref()
             .map(IdempotencyKey::parse)
             .transpose()?;
-        let app = Arc::clone(&sender.app);
-        let caller = sender.permit.caller().clone();
+        let (app, caller) = (&sender.app, sender.permit.caller());
         let refused = |refusal| sender.refuse("join", join.scope(), refusal);
         caller
             .count(&app.access, LimitedAction::Join)
@@ -126,20 +154,40 @@ impl Joining {
                 "This node has reached its memory limit for joined channels. Try another node.";
             Problem::new(Kind::OVERLOADED, detail)
         })?;
-        let username = sender.username.clone();
         self.deferred.insert(join.channel, Vec::new());
-        self.tasks.spawn(async move {
-            let turn = app.pools.joins.take(share, 1).await;
-            drop(app.pools.reads.turn(share).await);
-            let outcome =
-                Box::pin(run_with_timeout(turn, join.run(&app, &caller, &username))).await;
-            FinishedJoin {
-                join,
-                outcome,
-                slot,
-            }
-        });
+        let batches = self.batches.get_or_insert_default();
+        batches.queued.push((join, slot));
         Ok(())
+    }
+
+    /// Starts the queued joins, in batches of one server each.
+    pub fn start(&mut self, sender: &Sender) {
+        let Some(batches) = &mut self.batches else {
+            return;
+        };
+        let mut queued = std::mem::take(&mut batches.queued).into_iter().peekable();
+        while let Some(share) = queued.peek().map(|(_, slot)| slot.share()) {
+            let batch = std::iter::from_fn(|| queued.next_if(|(_, slot)| slot.share() == share));
+            let batch: Vec<_> = batch.take(BATCH_JOINS_MAX).collect();
+            let (app, finished) = (Arc::clone(&sender.app), batches.sender.clone());
+            let (caller, username) = (sender.permit.caller().clone(), sender.username.clone());
+            batches.tasks.spawn(async move {
+                let turn = app.pools.joins.take(share, batch.len()).await;
+                drop(app.pools.reads.turn(share).await);
+                let run = async |(join, slot): (Join, Permit)| {
+                    let outcome = timeout(JOIN_TIMEOUT, join.run(&app, &caller, &username)).await;
+                    let late = || Problem::of_read(ReadError::NoLeader, Subject::Channel);
+                    let outcome = outcome.unwrap_or_else(|_| Err(Failure::Other(late())));
+                    // The receiver goes only together with this task.
+                    let _ = finished.send(Box::new(FinishedJoin {
+                        join,
+                        outcome,
+                        slot,
+                    }));
+                };
+                run_batch(turn, batch.into_iter().map(|join| run(join)).collect()).await;
+            });
+        }
     }
 
     /// Queues a frame until the join of its channel has finished.
@@ -179,14 +227,17 @@ impl Joining {
     }
 
     /// Polls for the next finished join. The caller must then call [`Joining::end`].
-    pub fn poll(&mut self, context: &mut Context<'_>) -> Option<FinishedJoin> {
-        match self.tasks.poll_join_next(context) {
-            Poll::Ready(Some(Ok(attempt))) => Some(attempt),
-            // Propagate the panic to close the socket. The client would otherwise wait forever.
-            Poll::Ready(Some(Err(error))) if error.is_panic() => {
-                std::panic::resume_unwind(error.into_panic())
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Option<Box<FinishedJoin>> {
+        let batches = self.batches.as_mut()?;
+        while let Poll::Ready(Some(ended)) = batches.tasks.poll_join_next(context) {
+            // Propagate a panic to close the socket. The client would otherwise wait forever.
+            if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
+                std::panic::resume_unwind(panic);
             }
-            Poll::Ready(_) | Poll::Pending => None,
+        }
+        match batches.finished.poll_recv(context) {
+            Poll::Ready(finished) => finished,
+            Poll::Pending => None,
         }
     }
 
@@ -196,6 +247,7 @@ impl Joining {
         if self.deferred.is_empty() {
             // An emptied `BTreeMap` keeps its root node, which uses more memory than three joined channels.
             self.deferred.clear();
+            self.batches = None;
         }
         self.deferred_bytes -= frames.iter().map(|it| it.bytes).sum::<usize>();
         frames.into_iter().map(|it| it.frame)
@@ -233,34 +285,42 @@ impl Join {
     }
 }
 
-async fn run_with_timeout<T>(
-    turn: impl Sized,
-    join: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let mut join = pin!(join);
-    if let Ok(outcome) = timeout(PERMIT_HOLD_MAX, &mut join).await {
-        return outcome;
-    }
+/// Runs joins concurrently. `turn` shrinks as they finish, and is released after [`PERMIT_HOLD_MAX`].
+async fn run_batch(mut turn: Permit, mut joins: FuturesUnordered<impl Future<Output = ()>>) {
+    let holding = async {
+        while joins.next().await.is_some() {
+            turn.force_resize(joins.len());
+        }
+    };
+    // The joins continue either way.
+    let _ = timeout(PERMIT_HOLD_MAX, holding).await;
     drop(turn);
-    let late = |_| Failure::Other(Problem::of_read(ReadError::NoLeader, Subject::Channel));
-    timeout(JOIN_TIMEOUT, join).await.map_err(late)?
+    while joins.next().await.is_some() {}
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::Semaphore;
+    use std::pin::pin;
+
+    use accord_raft::Pool;
+    use accord_raft::Share;
+    use tokio::sync::oneshot;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_join_that_hangs_gives_up_its_turn_and_then_fails() {
-        let turns = Arc::new(Semaphore::new(1));
-        let turn = Arc::clone(&turns).acquire_owned().await;
-        let hanging = tokio::spawn(run_with_timeout::<()>(turn, std::future::pending()));
-        let _next = turns.acquire().await;
-        assert!(!hanging.is_finished());
-        assert!(
-            matches!(hanging.await, Ok(Err(Failure::Other(problem))) if problem.is_transient())
-        );
+    async fn a_slow_join_releases_its_turn_and_continues() {
+        let pool = Pool::new(128);
+        let turn = pool.take(Share::default(), 2).await;
+        let [(quick, first), (slow, second)] = [oneshot::channel(), oneshot::channel()];
+        let joins = [first, second].map(async |ended: oneshot::Receiver<()>| ended.await.unwrap());
+        let mut batch = pin!(run_batch(turn, joins.into_iter().collect()));
+        quick.send(()).unwrap();
+        assert!(timeout(PERMIT_HOLD_MAX / 2, &mut batch).await.is_err());
+        assert_eq!(pool.usage().taken, 1);
+        assert!(timeout(PERMIT_HOLD_MAX, &mut batch).await.is_err());
+        assert_eq!(pool.usage().taken, 0);
+        slow.send(()).unwrap();
+        batch.await;
     }
 }

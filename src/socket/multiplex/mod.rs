@@ -10,6 +10,7 @@ mod joined;
 mod joining;
 mod marks;
 
+use crate::protocol::frames;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -72,6 +73,14 @@ pub struct Multiplex {
     me: Option<Box<me::Subscription>>,
     /// Allocated at the first read mark.
     marks: Option<Arc<Inbox>>,
+    options: Options,
+}
+
+/// The query parameters that spare the node a client's pings, and `head` frames that the client does not need.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    pub has_heartbeats: bool,
+    pub has_joined_heads: bool,
 }
 
 pub enum Change {
@@ -85,13 +94,14 @@ pub enum Change {
 }
 
 impl Multiplex {
-    pub fn new(me: Option<me::Subscription>) -> Multiplex {
+    pub fn new(me: Option<me::Subscription>, options: Options) -> Multiplex {
         Multiplex {
             joining: Joining::new(),
             joined: Joined::new(),
             unacked: Vec::new(),
             me: me.map(Box::new),
             marks: None,
+            options,
         }
     }
 
@@ -236,10 +246,11 @@ impl Multiplex {
     fn drain_ready(&mut self, sender: &mut Sender, out: &mut Out) {
         for _ in 0..JOINS_PER_ITERATION_MAX {
             match self.joining.poll(&mut Context::from_waker(Waker::noop())) {
-                Some(attempt) => self.end_join(sender, attempt, out),
+                Some(attempt) => self.end_join(sender, *attempt, out),
                 None => break,
             }
         }
+        self.joining.start(sender);
         if let Some(me) = &mut self.me {
             out.extend(std::iter::from_fn(|| me.try_frame()).take(ME_FRAMES_PER_ITERATION_MAX));
         }
@@ -260,7 +271,7 @@ impl Multiplex {
             return Poll::Ready(Change::Page(channel, page));
         }
         if let Some(attempt) = self.joining.poll(context) {
-            return Poll::Ready(Change::Join(Box::new(attempt)));
+            return Poll::Ready(Change::Join(attempt));
         }
         for (channel, unacked) in &mut self.unacked {
             if let Poll::Ready(receipt) = unacked.poll_next(context) {
@@ -283,8 +294,14 @@ impl Channels for Multiplex {
     const FRAMING: Framing = Framing::Named;
     type Change = Change;
 
-    fn seat(&mut self, outlet: &Arc<Outlet>) {
+    fn seat(&mut self, app: &App, outlet: &Arc<Outlet>) {
         self.joined.outlet = Arc::clone(outlet);
+        if self.options.has_heartbeats {
+            app.heartbeats.add(outlet);
+        }
+        if let Some(me) = self.me.as_ref().filter(|_| !self.options.has_joined_heads) {
+            me.mailbox().skip_sent_heads(outlet);
+        }
     }
 
     fn gather(&mut self, sender: &mut Sender, out: &mut Out) -> bool {
@@ -341,7 +358,9 @@ impl Channels for Multiplex {
             Change::Marks(replies) => {
                 out.extend(replies.into_iter().map(|it| marks::encode(sender, it)));
             }
-            Change::Wakeup => {}
+            Change::Wakeup => {
+                out.extend(self.joined.outlet.take_readiness().map(frames::readiness))
+            }
         }
         Ok(())
     }

@@ -27,7 +27,9 @@ fn the_model_of_the_released_client_matches_its_transcript() {
 
 #[test]
 fn the_model_of_the_current_client_falls_back_on_a_released_node() {
-    assert_eq!(differences(RELEASED, Client::Current), [""; 0]);
+    // A released node ignores these parameters.
+    let transcript = RELEASED.replace("me=true", "me=true&joined_heads=false&heartbeats=true");
+    assert_eq!(differences(&transcript, Client::Current), [""; 0]);
 }
 
 #[test]

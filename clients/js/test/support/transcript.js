@@ -13,6 +13,7 @@ const [GENERAL, LOBBY, TEAM, CONVERSATION] = CHANNELS.keys();
 const ERA = "0-0";
 const LATENCY_MS = 10;
 const MARK_LATENCY_MS = 2_003;
+const HEARTBEAT_MS = 2_200;
 const END_MS = 48_000;
 
 /** The user's actions, the posts of another user, and a failure of the socket. */
@@ -71,8 +72,12 @@ function addMessage(index, username, message) {
 }
 
 class ScriptedSocket {
+  #hasHeartbeats;
+  #heartbeat;
+
   constructor(url) {
     socket = this;
+    this.#hasHeartbeats = features.includes("readiness") && url.includes("heartbeats=true");
     log("dial", url.slice(url.indexOf("/api")));
     this.push({ type: "hello", node: 1, username: "ada", ...(features.length > 0 && { features }) });
   }
@@ -86,9 +91,11 @@ class ScriptedSocket {
   }
 
   push(frame, delayMs = LATENCY_MS) {
-    setTimeout(() => {
+    return setTimeout(() => {
       if (socket !== this) return;
       log("receive", frame);
+      clearTimeout(this.#heartbeat);
+      if (this.#hasHeartbeats) this.#heartbeat = this.push({ type: "pong" }, HEARTBEAT_MS);
       this.onmessage({ data: JSON.stringify(frame) });
     }, delayMs);
   }

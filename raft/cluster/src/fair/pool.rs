@@ -18,6 +18,8 @@ use super::Ticket;
 /// A request with a timeout is refused at once if its server and its user together have this many waiting. Each of
 /// them holds an HTTP connection, and one server must not use all of those.
 const WAITING_MAX: usize = 1_024;
+/// The number of passes for which a turn waits for a backlog of tasks. Other work then cannot starve paced work.
+const YIELDS_MAX: usize = 8;
 
 /// A resource that servers and users share fairly.
 #[derive(Debug)]
@@ -93,8 +95,21 @@ impl Pool {
     /// and so would never hold two units at once: each pass of the scheduler runs at most `capacity` such tasks.
     pub async fn turn(self: &Arc<Self>, share: Share) -> Permit {
         let turn = self.take(share, 1).await;
-        tokio::task::yield_now().await;
+        // Tokio moves the tasks of an overfull queue to its global queue, and serves that last. They go first here.
+        let runtime = tokio::runtime::Handle::current().metrics();
+        for _ in 0..YIELDS_MAX {
+            tokio::task::yield_now().await;
+            if runtime.global_queue_depth() == 0 {
+                break;
+            }
+        }
         turn
+    }
+
+    /// Whether a request of this share's server is waiting.
+    #[must_use]
+    pub fn has_waiting(&self, share: Share) -> bool {
+        lock(&self.ledger).waiting_of(share).0 > 0
     }
 
     /// Estimates how many grants would precede a new request of this share's server.

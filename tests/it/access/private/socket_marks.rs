@@ -1,4 +1,4 @@
-//! Read marks and readiness on the multiplexed socket.
+//! Read marks, readiness and heartbeats on the multiplexed socket.
 
 use accord_jepsen::ClusterOptions;
 
@@ -223,5 +223,65 @@ fn a_node_without_a_quorum_is_not_ready_and_confirms_no_mark() {
         let response = response_to(&mut socket, channel, json!({ "seq": 1 })).await;
         assert_eq!(response["seq"], 1, "{response}");
         while !is_ready(&mut socket).await {}
+    });
+}
+
+#[test]
+fn a_socket_with_heartbeats_needs_no_ping() {
+    run(240, async {
+        let it = open_team(3).await;
+        let ada = it.user(1, "ada");
+        let mut quiet = socket_of(&ada).await;
+        let socket = ada.connect_raw("/api/connect?heartbeats=true", &[RICH]);
+        let mut socket = socket.await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(next_of(&mut socket, &["pong"]).await["type"], "pong");
+        }
+        // This would return a heartbeat, which has no `ready`.
+        while !is_ready(&mut quiet).await {}
+
+        let mut wait_for_report = async |is_ready: bool| {
+            while next_of(&mut socket, &["pong"]).await["ready"] != is_ready {}
+        };
+        for node in [2, 3] {
+            it.cluster.kill(node).unwrap();
+        }
+        wait_for_report(false).await;
+        wait_for_report(false).await;
+        it.cluster.start_node(2).unwrap();
+        wait_for_report(true).await;
+    });
+}
+
+#[test]
+fn a_socket_can_do_without_the_heads_of_its_joined_channels() {
+    run(240, async {
+        let it = open_team(3).await;
+        let (joined, _) = audience(&it, &["ada"], 0).await;
+        let (other, _) = audience(&it, &["ada"], 0).await;
+        let ada = it.user(1, "ada");
+        let socket = ada.connect_raw("/api/connect?me=true&joined_heads=false", &[RICH]);
+        let mut socket = socket.await.unwrap();
+        next_of(&mut socket, &["hello"]).await;
+        join(&mut socket, &joined).await;
+        // A head is sent if the node looks at it before it has delivered the message, which is rare.
+        let mut heads = 0;
+        for seq in 1..=5 {
+            post(&it.admin, &joined).await;
+            post(&it.admin, &other).await;
+            loop {
+                let head = next_of(&mut socket, &["head"]).await;
+                heads += u64::from(head["channel"] == *joined.channel);
+                if head["channel"] == *other.channel && head["seq"] == seq {
+                    break;
+                }
+            }
+        }
+        assert!(heads <= 2, "{heads}");
+
+        ask(&mut socket, "leave", &joined, json!({})).await;
+        next_of(&mut socket, &["left"]).await;
+        post(&it.admin, &joined).await;
+        while next_of(&mut socket, &["head"]).await["seq"] != 6 {}
     });
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::channel::Phase;
-use super::{Client, Features, Link, Output, PING_AFTER, READINESS_EVERY, User};
+use super::{Client, Link, Output, PING_AFTER, READINESS_EVERY, User};
 use crate::community::tally::Operation;
 use crate::community::text::stamp_of;
 
@@ -84,12 +84,10 @@ impl User {
 
     fn on_hello(&mut self, now: Duration, frame: &Frame<'_>) {
         let uses = |name| self.client == Client::Current && frame.features.contains(&name);
-        self.features = Features {
-            read: uses("read"),
-            readiness: uses("readiness"),
-        };
+        self.has_read_frames = uses("read");
         self.knows_name = true;
-        self.readiness_at = Some(now + READINESS_EVERY);
+        // With heartbeats, the node reports its readiness unasked.
+        self.readiness_at = (!uses("readiness")).then_some(now + READINESS_EVERY);
         let since = self.starting_since.unwrap_or(now);
         self.outputs.push(Output::Done(Operation::Connect, since));
         for index in 0..self.channels.len() {

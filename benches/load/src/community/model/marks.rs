@@ -122,14 +122,14 @@ impl User {
     }
 
     pub(super) fn send_marks(&mut self, now: Duration) {
-        if self.features.read && !self.is_connected() {
+        if self.has_read_frames && !self.is_connected() {
             self.marks.pause_until.take_if(|time| *time <= now);
             return;
         }
         let Some((index, seq)) = self.marks.take_next(now) else {
             return;
         };
-        if self.features.read {
+        if self.has_read_frames {
             return self.send_mark_frame(now, index, seq);
         }
         self.marks.is_requesting = true;

@@ -106,13 +106,6 @@ enum List {
     Loaded,
 }
 
-/// The optional features that the client uses on the current socket.
-#[derive(Debug, Clone, Copy, Default)]
-struct Features {
-    read: bool,
-    readiness: bool,
-}
-
 /// A post or an edit without a response.
 #[derive(Debug)]
 struct Write {
@@ -132,7 +125,8 @@ pub struct User {
     /// The time of the next ping, or of giving up.
     silent_at: Option<Duration>,
     readiness_at: Option<Duration>,
-    features: Features,
+    /// Whether the current socket carries read marks.
+    has_read_frames: bool,
     /// Whether a `hello` has told the client the user's name.
     knows_name: bool,
     /// The time of the first attempt to connect, until the user is ready.
@@ -159,7 +153,7 @@ impl User {
             link: Link::Down,
             silent_at: None,
             readiness_at: None,
-            features: Features::default(),
+            has_read_frames: false,
             knows_name: false,
             starting_since: None,
             list: List::Missing,
@@ -185,9 +179,13 @@ impl User {
         self.link = Link::Dialing;
         self.silent_at = Some(now + SILENCE_MAX);
         self.starting_since.get_or_insert(now);
+        let options = match self.client {
+            Client::Released => "",
+            Client::Current => "&joined_heads=false&heartbeats=true",
+        };
         match self.knows_name {
-            true => format!("/api/connect?username={}&me=true", self.name),
-            false => "/api/connect?me=true".to_owned(),
+            true => format!("/api/connect?username={}&me=true{options}", self.name),
+            false => format!("/api/connect?me=true{options}"),
         }
     }
 
@@ -268,7 +266,7 @@ impl User {
 
     pub fn on_time(&mut self, now: Duration) {
         if self.readiness_at.take_if(|time| *time <= now).is_some() {
-            self.check_readiness(now);
+            self.request(now, Purpose::Readiness, Request::get("/readyz".to_owned()));
         }
         if self.silent_at.take_if(|time| *time <= now).is_some() {
             match self.link {
@@ -349,15 +347,6 @@ impl User {
             .push(Output::Frame(r#"{"type":"ping"}"#.to_owned()));
         self.link = Link::Probing;
         self.silent_at = Some(now + SILENCE_MAX);
-    }
-
-    fn check_readiness(&mut self, now: Duration) {
-        if self.features.readiness {
-            self.send(now, r#"{"type":"ping","readiness":true}"#.to_owned());
-            self.readiness_at = Some(now + READINESS_EVERY);
-        } else {
-            self.request(now, Purpose::Readiness, Request::get("/readyz".to_owned()));
-        }
     }
 
     fn send(&mut self, now: Duration, frame: String) {
