@@ -315,7 +315,7 @@ impl Shared {
         }
         loop {
             let mut state = self.state();
-            let Some((job, (channel, job_task))) = state.slots.next() else {
+            let Some((job, (channel, job_task))) = state.slots.next(Instant::now()) else {
                 state.is_starting = false;
                 return;
             };

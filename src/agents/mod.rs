@@ -31,6 +31,7 @@ pub mod openai;
 pub mod partial;
 mod question;
 mod refusal;
+mod reserve;
 mod retry;
 mod runner;
 mod slots;

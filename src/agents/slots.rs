@@ -2,10 +2,10 @@
 //!
 //! Each agent has its own queue, so an unresponsive agent does not block other agents. A job passes two stages. Its
 //! channel *offers* it when the channel and the user are below their limits, and its users take turns at that. The
-//! agent's [`Ledger`] then shares the slots between servers and users.
+//! agent's [`Ledger`] then shares the slots between servers and users, and its [`Reserve`] keeps some free.
 //!
 //! Invariants:
-//! - An agent runs at most `concurrency` attempts.
+//! - An agent runs at most `concurrency` attempts. A server that is its only user can have them all.
 //! - A channel uses at most half of them, rounded up, and at most [`ATTEMPTS_PER_CHANNEL_MAX`].
 //! - If a channel has several slots, one user gets at most all but one of them.
 //! - The attempts on the node that call external services share [`ATTEMPTS_MAX`]. Other agents are exempt from this
@@ -21,7 +21,10 @@ use accord_raft::Ledger;
 use accord_raft::Share;
 use accord_raft::Ticket;
 use accord_raft::capacity_for_one_user;
+use tokio::time::Instant;
 use uuid::Uuid;
+
+use super::reserve::Reserve;
 
 /// The maximum number of concurrent attempts on a node that call an external service. Each holds a connection
 /// and a reply buffer.
@@ -41,6 +44,7 @@ pub struct Slots<J> {
     running: HashMap<Uuid, Running<J>>,
     /// The running attempts that call external services.
     outward: Ledger<()>,
+    outward_reserve: Reserve,
     /// The queued jobs of all agents.
     waiting: HashMap<Uuid, Waiting<J>>,
 }
@@ -61,6 +65,7 @@ pub struct JobOrigin {
 struct Queue {
     /// The running attempts, and the jobs that channels have offered.
     slots: Ledger<Uuid>,
+    reserve: Reserve,
     /// The places of all queued jobs.
     places: Ledger<()>,
     /// Whether the agent calls an external service.
@@ -110,6 +115,7 @@ impl<J> Slots<J> {
     pub fn new(agents: impl IntoIterator<Item = (usize, bool)>) -> Slots<J> {
         let queues = agents.into_iter().map(|(concurrency, is_external)| Queue {
             slots: Ledger::new(concurrency),
+            reserve: Reserve::default(),
             places: Ledger::new(capacity_for_one_user(WAITING_MAX)),
             is_external,
             channels: HashMap::new(),
@@ -120,6 +126,7 @@ impl<J> Slots<J> {
             turn: 0,
             running: HashMap::new(),
             outward: Ledger::new(ATTEMPTS_MAX),
+            outward_reserve: Reserve::default(),
             waiting: HashMap::new(),
         }
     }
@@ -156,18 +163,19 @@ impl<J> Slots<J> {
 
     /// Dequeues a runnable job and marks it as running. Picks the agent in round-robin order, and then the server and
     /// the user that hold the fewest of its slots.
-    pub fn next(&mut self) -> Option<(Uuid, J)> {
+    pub fn next(&mut self, now: Instant) -> Option<(Uuid, J)> {
         let count = self.queues.len();
-        for agent in (0..count).map(|step| (self.turn + step) % count) {
-            let queue = &mut self.queues[agent];
-            queue.offer(&mut self.waiting);
-            let Some(share) = queue.slots.next_share() else {
+        for agent in (self.turn..self.turn + count).map(|turn| turn % count) {
+            for server in self.queues[agent].offer(&mut self.waiting) {
+                self.record_use(agent, server, now);
+            }
+            let Some(share) = self.next_share(&self.queues[agent], now) else {
                 continue;
             };
-            if queue.is_external && !self.outward.allows(share, 0, 1) {
-                continue;
-            }
-            let (job, waiting) = self.waiting.remove_entry(&queue.slots.grant()?)?;
+            let job = self.queues[agent].slots.grant_to(share)?;
+            let waiting = self.waiting.remove(&job)?;
+            self.record_use(agent, waiting.origin.server, now);
+            let queue = &mut self.queues[agent];
             queue.places.resize(share, 1, 0);
             self.outward.resize(share, 0, queue.is_external.into());
             let running = Running {
@@ -225,6 +233,29 @@ impl<J> Slots<J> {
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
+
+    /// Returns the share that gets an agent's next slot. It passes over the servers that have used up their part of
+    /// [`ATTEMPTS_MAX`]. They are few, because each holds several of those attempts.
+    fn next_share(&self, queue: &Queue, now: Instant) -> Option<Share> {
+        if queue.slots.taken() >= queue.slots.capacity()
+            || queue.is_external && self.outward.taken() >= ATTEMPTS_MAX
+        {
+            return None;
+        }
+        (queue.slots.first_shares())
+            .take_while(|share| queue.reserve.admits(&queue.slots, *share, now))
+            .find(|share| {
+                !queue.is_external || self.outward_reserve.admits(&self.outward, *share, now)
+            })
+    }
+
+    fn record_use(&mut self, agent: usize, server: Uuid, now: Instant) {
+        let queue = &mut self.queues[agent];
+        queue.reserve.record_use(server, now);
+        if queue.is_external {
+            self.outward_reserve.record_use(server, now);
+        }
+    }
 }
 
 impl Queue {
@@ -237,8 +268,10 @@ impl Queue {
         jobs
     }
 
-    /// Lets the changed channels offer jobs up to their limits, and forgets those that have none left.
-    fn offer<J>(&mut self, waiting: &mut HashMap<Uuid, Waiting<J>>) {
+    /// Lets the changed channels offer jobs up to their limits, and forgets those that have none left. Returns the
+    /// servers of the offered jobs.
+    fn offer<J>(&mut self, waiting: &mut HashMap<Uuid, Waiting<J>>) -> Vec<Uuid> {
+        let mut servers = Vec::new();
         // Reserve half of the slots for other channels, unless there is only one slot.
         let active_max = (self.slots.capacity().div_ceil(2)).min(ATTEMPTS_PER_CHANNEL_MAX);
         for channel in self.changed.drain(..) {
@@ -249,12 +282,14 @@ impl Queue {
             while let Some(job) = jobs.activate(active_max) {
                 if let Some(waiting) = waiting.get_mut(&job) {
                     waiting.ticket = Some(self.slots.enqueue(waiting.origin.share(), 1, job));
+                    servers.push(waiting.origin.server);
                 }
             }
             if jobs.active.is_empty() {
                 self.channels.remove(&channel);
             }
         }
+        servers
     }
 }
 
@@ -301,9 +336,11 @@ impl ChannelJobs {
 
 #[cfg(test)]
 mod tests {
+    use super::super::reserve::RESERVE_DURATION;
     use super::*;
     use proptest::prelude::*;
     use std::collections::HashSet;
+    use std::ops::Range;
 
     fn id(id: usize) -> Uuid {
         Uuid::from_u128(id as u128)
@@ -324,7 +361,11 @@ mod tests {
 
     /// All that may start now.
     fn started<J>(slots: &mut Slots<J>) -> Vec<Uuid> {
-        std::iter::from_fn(|| slots.next())
+        started_at(slots, Instant::now())
+    }
+
+    fn started_at<J>(slots: &mut Slots<J>, now: Instant) -> Vec<Uuid> {
+        std::iter::from_fn(|| slots.next(now))
             .map(|(job, _)| job)
             .collect()
     }
@@ -341,8 +382,8 @@ mod tests {
         assert_eq!(all, [id(0), id(5), id(6), id(1)]);
         assert_eq!((slots.running_of(0), slots.waiting()), (2, 3));
         slots.ended(id(1));
-        assert_eq!(slots.next(), Some((id(2), ())));
-        assert_eq!(slots.next(), None);
+        assert_eq!(slots.next(Instant::now()), Some((id(2), ())));
+        assert_eq!(slots.next(Instant::now()), None);
     }
 
     #[test]
@@ -392,25 +433,62 @@ mod tests {
         }
     }
 
-    #[test]
-    fn one_user_in_many_channels_delays_no_other_server() {
-        let of_server = |server| JobOrigin {
-            server: id(server),
-            ..origin(10_000 + server, 0)
-        };
-        for (concurrency, running) in [(8, 7), (1, 1)] {
-            let mut slots = Slots::new([(concurrency, true)]);
-            for job in 0..WAITING_MAX {
-                assert!(slots.due(id(job), origin(job, 0), 1, ()));
-            }
-            assert_eq!(started(&mut slots).len(), running);
-            assert!(slots.due(id(10_002), of_server(2), 1, ()));
-            if running == concurrency {
-                assert_eq!(slots.next(), None);
-                slots.ended(id(0));
-            }
-            assert_eq!(started(&mut slots), [id(10_002)]);
+    /// Queues jobs of one user in a server, each in a channel of its own.
+    fn queue_jobs(slots: &mut Slots<()>, server: usize, agent: usize, jobs: Range<usize>) {
+        for job in jobs {
+            let origin = JobOrigin {
+                server: id(server),
+                ..origin(job, agent)
+            };
+            assert!(slots.due(id(job), origin, 1, ()));
         }
+    }
+
+    #[test]
+    fn a_lone_server_gets_every_slot_and_another_gets_the_first_that_ends() {
+        for concurrency in [1, 8, 100, ATTEMPTS_MAX] {
+            let mut slots = Slots::new([(concurrency, true)]);
+            queue_jobs(&mut slots, 1, 0, 0..WAITING_MAX);
+            assert_eq!(started(&mut slots).len(), concurrency);
+            queue_jobs(&mut slots, 2, 0, 10_000..10_001);
+            assert!(started(&mut slots).is_empty());
+            slots.ended(id(0));
+            assert_eq!(started(&mut slots), [id(10_000)]);
+        }
+    }
+
+    #[test]
+    fn a_slot_stays_free_while_another_server_uses_the_agent() {
+        let (mut slots, start) = (Slots::new([(8, true), (8, true)]), Instant::now());
+        queue_jobs(&mut slots, 2, 0, 100..101);
+        assert_eq!(started_at(&mut slots, start), [id(100)]);
+        slots.ended(id(100));
+        queue_jobs(&mut slots, 1, 0, 0..20);
+        queue_jobs(&mut slots, 1, 1, 20..40);
+        started_at(&mut slots, start);
+        assert_eq!([0, 1].map(|agent| slots.running_of(agent)), [7, 8]);
+
+        let later = start + RESERVE_DURATION / 2;
+        queue_jobs(&mut slots, 2, 0, 101..102);
+        assert_eq!(started_at(&mut slots, later), [id(101)]);
+        slots.ended(id(101));
+        slots.ended(id(0));
+        assert_eq!(started_at(&mut slots, later), [id(7)]);
+        assert!(started_at(&mut slots, start + RESERVE_DURATION).is_empty());
+        assert_eq!(started_at(&mut slots, later + RESERVE_DURATION), [id(8)]);
+    }
+
+    #[test]
+    fn a_server_at_its_limit_of_external_calls_blocks_no_other_server() {
+        let mut slots = Slots::new([(ATTEMPTS_MAX, true), (8, true)]);
+        queue_jobs(&mut slots, 2, 1, 1_000..1_002);
+        assert_eq!(started(&mut slots).len(), 2);
+        queue_jobs(&mut slots, 1, 0, 0..ATTEMPTS_MAX);
+        assert!(started(&mut slots).len() < ATTEMPTS_MAX - 8);
+        // Server 1 is first in the second agent's queue, because it holds none of that agent's slots.
+        queue_jobs(&mut slots, 1, 1, 500..501);
+        queue_jobs(&mut slots, 2, 1, 1_002..1_003);
+        assert_eq!(started(&mut slots), [id(1_002)]);
     }
 
     #[test]
@@ -434,34 +512,37 @@ mod tests {
         let mut slots = Slots::new([(1, true)]);
         slots.due(id(1), origin(1, 0), 1, "first");
         slots.due(id(1), origin(1, 0), 1, "second");
-        assert_eq!(slots.next(), Some((id(1), "second")));
+        assert_eq!(slots.next(Instant::now()), Some((id(1), "second")));
         slots.due(id(1), origin(1, 0), 1, "third");
         assert_eq!(slots.waiting(), 0);
         slots.due(id(2), origin(1, 0), 1, "other");
         slots.forget(id(2));
         slots.ended(id(1));
-        assert_eq!(slots.next(), None);
+        assert_eq!(slots.next(Instant::now()), None);
     }
 
     #[test]
     fn what_is_due_again_before_it_has_ended_is_not_forgotten() {
         let mut slots = Slots::new([(1, true)]);
         slots.due(id(1), origin(1, 0), 3, "the third");
-        assert_eq!(slots.next(), Some((id(1), "the third")));
+        assert_eq!(slots.next(Instant::now()), Some((id(1), "the third")));
         assert!(slots.due(id(1), origin(1, 0), 2, "from a look before it"));
         assert!(slots.due(id(1), origin(1, 0), 4, "the fourth"));
-        assert_eq!(slots.next(), None, "it runs");
+        assert_eq!(slots.next(Instant::now()), None, "it runs");
         slots.ended(id(1));
-        assert_eq!(slots.next(), Some((id(1), "the fourth")));
+        assert_eq!(slots.next(Instant::now()), Some((id(1), "the fourth")));
         // Given up, which takes a moment; meanwhile the leader is this node again.
         slots.forget(id(1));
         slots.due(id(1), origin(1, 0), 4, "the fourth was left");
         slots.ended(id(1));
-        assert_eq!(slots.next(), Some((id(1), "the fourth was left")));
+        assert_eq!(
+            slots.next(Instant::now()),
+            Some((id(1), "the fourth was left"))
+        );
         slots.due(id(1), origin(1, 0), 5, "of a job that is over soon");
         slots.forget(id(1));
         slots.ended(id(1));
-        assert_eq!(slots.next(), None);
+        assert_eq!(slots.next(Instant::now()), None);
     }
 
     #[derive(Debug, Clone, Copy)]
@@ -512,7 +593,7 @@ mod tests {
                         prop_assert!(slots.due(id(job), origin, attempt, id(job)));
                     }
                     SlotEvent::Next => {
-                        if let Some((job, kept)) = slots.next() {
+                        if let Some((job, kept)) = slots.next(Instant::now()) {
                             prop_assert_eq!(job, kept);
                             prop_assert!(running.insert(job, places[&job].clone()).is_none());
                         }
@@ -543,7 +624,7 @@ mod tests {
             for job in running.into_keys() {
                 slots.ended(job);
             }
-            while let Some((job, _)) = slots.next() {
+            while let Some((job, _)) = slots.next(Instant::now()) {
                 slots.ended(job);
             }
             prop_assert_eq!((slots.waiting(), slots.outward.taken()), (0, 0));
@@ -572,7 +653,7 @@ mod tests {
                         SlotEvent::Forget { job } => slots.forget(id(job)),
                         SlotEvent::Due { .. } | SlotEvent::Ended { .. } | SlotEvent::Next => {}
                     }
-                    while let Some((_, job)) = slots.next() {
+                    while let Some((_, job)) = slots.next(Instant::now()) {
                         running.insert(job);
                     }
                 }
@@ -595,7 +676,7 @@ mod tests {
             while slots.waiting() > 0 {
                 let mut round = Vec::new();
                 for _ in 0..left.iter().filter(|left| **left > 0).count() {
-                    let (job, channel) = slots.next().unwrap();
+                    let (job, channel) = slots.next(Instant::now()).unwrap();
                     slots.ended(job);
                     left[channel] -= 1;
                     round.push(channel);

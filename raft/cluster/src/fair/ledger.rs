@@ -133,11 +133,15 @@ impl<T> Ledger<T> {
     #[must_use]
     pub fn allows(&self, share: Share, from: usize, to: usize) -> bool {
         let more = self.charge(to).saturating_sub(self.charge(from));
-        let held = self.servers.get(&share.server).map_or(0, |server| {
-            server.held + server.users.get(&share.user).map_or(0, |user| user.held)
-        });
+        let held = self.held(share);
         let is_first = |rank: &Rank| held + self.rank_weight(more) < rank.weight;
         more == 0 || self.fits(held, more) && self.order.first().is_none_or(is_first)
+    }
+
+    /// Whether a share's limit leaves room for `amount` more, whatever requests wait.
+    #[must_use]
+    pub fn has_room(&self, share: Share, amount: usize) -> bool {
+        self.fits(self.held(share), self.charge(amount))
     }
 
     /// Changes one of a share's holdings, even if the limit does not allow it. A new holding starts from zero.
@@ -165,9 +169,19 @@ impl<T> Ledger<T> {
         removed.map(|request| request.payload)
     }
 
+    /// Returns the first share in the queue of each server, lightest first.
+    pub fn first_shares(&self) -> impl Iterator<Item = Share> {
+        self.order.iter().filter_map(|rank| {
+            let user = self.servers.get(&rank.id)?.order.first()?.id;
+            Some(Share {
+                server: rank.id,
+                user,
+            })
+        })
+    }
+
     /// Returns the share whose request [`Ledger::grant`] would grant.
-    #[must_use]
-    pub fn next_share(&self) -> Option<Share> {
+    fn next_share(&self) -> Option<Share> {
         let rank = self.order.first()?;
         let server = self.servers.get(&rank.id)?;
         let id = server.order.first()?.id;
@@ -183,10 +197,22 @@ impl<T> Ledger<T> {
     /// Grants the lightest request if it fits, and returns its payload. Heavier requests wait behind it, or a stream
     /// of small ones could starve it.
     pub fn grant(&mut self) -> Option<T> {
-        self.update(self.next_share()?, |user| {
+        self.grant_to(self.next_share()?)
+    }
+
+    /// Grants a share's oldest request, even if the limit does not allow it, and returns its payload.
+    pub fn grant_to(&mut self, share: Share) -> Option<T> {
+        self.update(share, |user| {
             let (_, request) = user.queue.pop_first()?;
             user.held += request.amount;
             Some(request.payload)
+        })
+    }
+
+    /// Returns the sum of what a share's server and its user hold.
+    fn held(&self, share: Share) -> usize {
+        self.servers.get(&share.server).map_or(0, |server| {
+            server.held + server.users.get(&share.user).map_or(0, |user| user.held)
         })
     }
 
