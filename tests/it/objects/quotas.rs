@@ -185,6 +185,40 @@ fn a_full_server_refuses_every_new_write_but_answers_repeats_and_deletions() {
     });
 }
 
+#[test]
+fn a_full_server_accepts_only_edits_that_shrink_a_message_with_or_without_a_replica() {
+    run(120, async {
+        let cluster = started(machines(2, 1, 0)).await;
+        let apis = cluster.apis(&[1, 2]);
+        let channel = apis[0].new_channel().await.unwrap();
+        let server = server_path(&channel);
+        let post = json!({"username": "ann", "message": "0123456789", "data": [1, 2]});
+        for key in ["a", "b"] {
+            let posted = write(&apis[0], &channel, "POST messages", &post, key).await;
+            assert_eq!(posted.status, 201);
+        }
+        for (api, seq) in apis.iter().zip(1..) {
+            patch(api, &server, json!({"quota": {"stored_bytes": 0}})).await;
+            let route = format!("PATCH messages/{seq}");
+            for (body, status) in [
+                (json!({"message": "0123456789a"}), 413),
+                (json!({"message": "abcdefghij"}), 413),
+                (json!({"message": "0", "data": [1, 2, 3]}), 413),
+                (json!({"message": "01234"}), 200),
+                (json!({"message": "012345"}), 413),
+                (json!({"data": null}), 200),
+            ] {
+                let key = format!("{seq}{body}");
+                for _first_and_retry in 0..2 {
+                    let response = write(api, &channel, &route, &body, &key).await;
+                    assert_eq!(response.status, status, "{body}: {}", response.text());
+                }
+            }
+        }
+        wait_for_usage(&apis, &server, [2 * (35 + 5), 1, 2]).await;
+    });
+}
+
 /// Returns the cluster's time, from a post in another server.
 async fn channel_time(api: &Api) -> u64 {
     let posted = try_post(api, &api.new_channel().await.unwrap(), "time").await;

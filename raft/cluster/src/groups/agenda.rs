@@ -2,6 +2,7 @@
 
 use accord_machine::channel;
 use accord_machine::channel::JobRow;
+use accord_machine::channel::Message;
 use accord_machine::channel::ScheduledRow;
 use accord_machine::channel::Stage;
 use accord_machine::names::AgentName;
@@ -62,8 +63,24 @@ pub(crate) fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult,
         }
         AgendaQuery::IsKnown(repeat) => {
             let is_known = repeat.is_known(&replica.rows).map_err(storage_error)?;
-            Ok(QueryResult::IsKnown(is_known))
+            Ok(QueryResult::Checked(is_known))
         }
+        AgendaQuery::Shrinks(edit) => {
+            let shrinks = message(replica, edit.seq)?.is_some_and(|it| edit.shrinks(&it));
+            Ok(QueryResult::Checked(shrinks))
+        }
+    }
+}
+
+/// Returns a message, unless it does not exist or is trimmed.
+fn message(replica: &Replica, seq: u64) -> Result<Option<Message>, ReadError> {
+    let range = Range::After {
+        seq: seq.saturating_sub(1),
+        limit: 1,
+    };
+    match history::read(replica, range) {
+        Err(ReadError::Trimmed { .. }) => Ok(None),
+        found => Ok(found?.messages.into_iter().find(|it| it.seq == seq)),
     }
 }
 
@@ -117,17 +134,7 @@ fn page_of_scheduled(
 /// # Errors
 /// `Storage` if the history cannot be read.
 pub(crate) fn job(replica: &Replica, seq: u64, row: JobRow) -> Result<Job, ReadError> {
-    let range = Range::After {
-        seq: seq.saturating_sub(1),
-        limit: 1,
-    };
-    let command = match history::read(replica, range) {
-        Err(ReadError::Trimmed { .. }) => None,
-        found => found?
-            .messages
-            .into_iter()
-            .find(|message| message.seq == seq),
-    };
+    let command = message(replica, seq)?;
     let state = state_of(&row);
     Ok(Job {
         id: Uuid::from_bytes(row.id),

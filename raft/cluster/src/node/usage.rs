@@ -90,38 +90,59 @@ impl Node {
         }
     }
 
-    /// Handles a command that the quota has refused. A full server still accepts the repeat of a write that has
-    /// succeeded, because its client would otherwise conclude that the write has failed.
-    pub(super) async fn submit_if_repeat(
+    /// Handles a command that a size quota has refused. A full server still accepts an edit that shrinks a message,
+    /// and the repeat of a write that has succeeded, because its client would otherwise conclude that it has failed.
+    ///
+    /// `replacements` is the server's number of admitted replacements at the time of the refusal.
+    pub(super) async fn submit_if_no_growth(
         self,
         channel: Arc<Channel>,
         command: EncodedCommand,
         exceeded: QuotaExceeded,
+        replacements: Option<u64>,
     ) -> Result<CommandOutcome, WriteError> {
-        let repeat = command.decode::<Command<'_>>().and_then(|it| it.repeat());
-        let query = AgendaQuery::IsKnown(repeat.ok_or_else(|| self.refuse(exceeded))?);
-        let (usage, share) = (
-            &self.services().usage,
-            Share::of_server(Some(&channel.server)),
-        );
-        let turn = usage.repeats.take_within(share, 1, self.request_timeout());
-        let turn = turn.await.ok_or(WriteError::Busy)?;
-        let found = self
-            .agenda(&channel, Consistency::Linearizable, query)
-            .await;
-        drop(turn);
-        match found {
-            Ok(QueryResult::IsKnown(true)) => {}
-            Ok(QueryResult::IsKnown(false)) => return Err(self.refuse(exceeded)),
-            Err(ReadError::NotFound) => return Err(WriteError::Deleted),
-            Ok(_) | Err(_) => return Err(WriteError::NoLeader),
+        let usage = &self.services().usage;
+        let (repeat, edit) = command
+            .decode::<Command<'_>>()
+            .map_or((None, None), |it| (it.repeat(), it.replacement()));
+        // The repeat is checked last, so that it finds a first attempt that has shrunk the message meanwhile.
+        if self.check(&channel, edit.map(AgendaQuery::Shrinks)).await? {
+            // A later edit may have been admitted during the check, and this one would undo it.
+            if usage.replacements(&channel.server) != replacements {
+                return Err(WriteError::Busy);
+            }
+        } else if !self
+            .check(&channel, repeat.map(AgendaQuery::IsKnown))
+            .await?
+        {
+            return Err(self.refuse(exceeded));
         }
-        let admitted = usage.admit_repeat(&channel.server, &command);
+        let admitted = usage.admit_to_rate(&channel.server, &command);
         admitted.map_err(|exceeded| self.refuse(exceeded))?;
         let group = self.group(&channel);
         group.wake();
         let outcome = group.lane().post(command).ok_or(WriteError::Busy)?;
         Ok(outcome.await.unwrap_or(CommandOutcome::Unknown))
+    }
+
+    /// Runs a check of a refused command with a linearizable read. Returns false if there is none.
+    async fn check(
+        &self,
+        channel: &Arc<Channel>,
+        query: Option<AgendaQuery>,
+    ) -> Result<bool, WriteError> {
+        let Some(query) = query else {
+            return Ok(false);
+        };
+        let share = Share::of_server(Some(&channel.server));
+        let turns = &self.services().usage.repeats;
+        let turn = turns.take_within(share, 1, self.request_timeout()).await;
+        let _turn = turn.ok_or(WriteError::Busy)?;
+        match self.agenda(channel, Consistency::Linearizable, query).await {
+            Ok(QueryResult::Checked(is_true)) => Ok(is_true),
+            Err(ReadError::NotFound) => Err(WriteError::Deleted),
+            Ok(_) | Err(_) => Err(WriteError::NoLeader),
+        }
     }
 
     /// Counts a refusal, and returns its error.

@@ -100,8 +100,10 @@ impl Node {
             (Ok(outcome), _) => Submission::Waiting(outcome, Some(recovery)),
             (Err(WriteError::Quota(full @ QuotaExceeded::StoredBytes(_))), Some(channel)) => {
                 let (node, channel) = (self.clone(), Arc::clone(channel));
-                let repeat = node.submit_if_repeat(channel, operation.to_command(), full);
-                Submission::Recovering(repeat.boxed())
+                let replacements = self.services().usage.replacements(&channel.server);
+                let command = operation.to_command();
+                let checked = node.submit_if_no_growth(channel, command, full, replacements);
+                Submission::Recovering(checked.boxed())
             }
             (Err(WriteError::Quota(exceeded)), _) => Submission::Refused(self.refuse(exceeded)),
             (Err(error), _) => Submission::Refused(error),

@@ -3,6 +3,7 @@
 use accord_machine::Response;
 use accord_machine::channel::KeyedRequest;
 use accord_machine::channel::Repeat;
+use accord_machine::channel::Replacement;
 use accord_machine::decode_responses;
 use accord_machine::directory::FIRST_LEVEL;
 use accord_machine::encode_responses;
@@ -86,6 +87,8 @@ pub(crate) enum AgendaQuery {
     },
     /// Checks whether a command repeats an earlier one. It needs feature level 11.
     IsKnown(Repeat),
+    /// Checks whether an edit makes its message smaller. It needs feature level 11.
+    Shrinks(Replacement),
 }
 
 /// The wire form of [`JobKind`].
@@ -105,7 +108,7 @@ pub(crate) enum QueryResult {
     Jobs(Page<Job>),
     Scheduled(Vec<Scheduled>, Option<ScheduledCursor>),
     Recalled(Option<Response>),
-    IsKnown(bool),
+    Checked(bool),
 }
 
 #[derive(Encode, Decode)]
@@ -128,7 +131,7 @@ enum AgendaResponse {
         messages: Vec<(WireScheduled, Option<String>, Option<u64>)>,
         next: Option<(u64, [u8; 16])>,
     },
-    IsKnown(bool),
+    Checked(bool),
 }
 
 #[derive(Encode, Decode)]
@@ -193,7 +196,7 @@ fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
         Ok(QueryResult::Recalled(outcome)) => AgendaResponse::Recalled {
             responses: encode_responses(outcome.as_slice()).into(),
         },
-        Ok(QueryResult::IsKnown(is_known)) => AgendaResponse::IsKnown(is_known),
+        Ok(QueryResult::Checked(is_true)) => AgendaResponse::Checked(is_true),
         Err(error) => AgendaResponse::Error(error.into()),
     };
     codec::encode(&answer).into()
@@ -223,7 +226,7 @@ fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
             let responses = decode_responses(&responses).map_err(|_| ReadError::NoLeader)?;
             Ok(QueryResult::Recalled(responses.into_iter().next()))
         }
-        AgendaResponse::IsKnown(is_known) => Ok(QueryResult::IsKnown(is_known)),
+        AgendaResponse::Checked(is_true) => Ok(QueryResult::Checked(is_true)),
         AgendaResponse::Error(error) => Err(error.into()),
     }
 }

@@ -2,6 +2,7 @@
 
 use bincode::{Decode, Encode};
 
+use super::Message;
 use super::change_keys::ChangeKey;
 use super::message_row::MessageRow;
 use super::ops::{Append, Checked, Command, Post, SocketAppend, Transact};
@@ -28,6 +29,15 @@ pub enum Repeat {
     Change { username: String, key: String },
     Transaction { username: String, key: String },
     Append { seq: u64, index: u64 },
+}
+
+/// The sizes of an edit's new text and data. `None` stands for a part that the edit keeps.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Replacement {
+    pub seq: u64,
+    author: String,
+    text_bytes: Option<u64>,
+    data_bytes: Option<u64>,
 }
 
 impl Command<'_> {
@@ -93,6 +103,20 @@ impl Command<'_> {
         }
     }
 
+    /// Returns `None` unless the command is an edit.
+    #[must_use]
+    pub fn replacement(&self) -> Option<Replacement> {
+        let (Command::Edit(edit) | Command::CheckedEdit(Checked(edit))) = self else {
+            return None;
+        };
+        Some(Replacement {
+            seq: edit.seq,
+            author: edit.author.to_owned(),
+            text_bytes: edit.text.map(|text| text.len() as u64),
+            data_bytes: edit.data.map(|data| data.map_or(0, str::len) as u64),
+        })
+    }
+
     fn append(&self) -> Option<&Append<'_>> {
         match self {
             Command::Append(append)
@@ -135,6 +159,22 @@ impl Repeat {
                 .and_then(|row| row.stream)
                 .is_some_and(|stream| *index < stream.next_index),
         })
+    }
+}
+
+impl Replacement {
+    /// Whether the edit makes its author's message smaller. Neither part may grow, or two concurrent edits that each
+    /// pass this check could enlarge the message together.
+    #[must_use]
+    pub fn shrinks(&self, message: &Message) -> bool {
+        let text = message.body.as_bytes().len() as u64;
+        let data = message.data().map_or(0, |data| data.as_bytes().len()) as u64;
+        let new_text = self.text_bytes.unwrap_or(text);
+        let new_data = self.data_bytes.unwrap_or(data);
+        message.username.as_bytes() == self.author.as_bytes()
+            && new_text <= text
+            && new_data <= data
+            && new_text + new_data < text + data
     }
 }
 

@@ -58,7 +58,7 @@ pub use agenda::{
     ScheduledRow, Stage, job, jobs, next_scheduled_time, scheduled, scheduled_after,
     scheduled_until, stream_deadlines,
 };
-pub use demand::{Demand, Repeat};
+pub use demand::{Demand, Repeat, Replacement};
 pub use erasure::{Blanker, Review, floor_row, leaves_text, trimmed_rows};
 pub use expiry::{expired_through, oldest_timestamp};
 pub use head::{Extent, Head, decode_head, head, head_key};

@@ -21,6 +21,8 @@ pub(super) struct Gate {
     estimates: Vec<Estimate>,
     /// The time at which the rate will have paid for all writes so far, on any node.
     paid_at: Duration,
+    /// The number of writes that have passed the size limit and may replace stored bytes, such as edits.
+    replacements: u64,
 }
 
 /// An earlier measurement plus the bytes that this node has admitted since. It covers the delay of the measurements.
@@ -34,6 +36,10 @@ struct Estimate {
 impl Gate {
     pub(super) fn quota(&self) -> Quota {
         self.quota
+    }
+
+    pub(super) fn replacements(&self) -> u64 {
+        self.replacements
     }
 
     pub(super) fn set_quota(&mut self, quota: Quota) {
@@ -69,6 +75,8 @@ impl Gate {
             return Err(QuotaExceeded::StoredBytes(limit));
         }
         self.admit_to_rate(demand, now)?;
+        self.replacements +=
+            u64::from(demand.is_refusable && demand.written_bytes > demand.added_bytes);
         let newest = self.estimates.last();
         if newest.is_none_or(|it| now >= it.started_at + MEASUREMENT_DELAY) {
             self.estimates.push(Estimate {
@@ -155,6 +163,20 @@ mod tests {
         assert_eq!(gate.admit(post(1), at(4)), FULL);
         gate.set_measured(605);
         assert_eq!(gate.admit(post(1), at(5)), Ok(()));
+    }
+
+    #[test]
+    fn only_an_edit_that_passes_the_size_limit_counts_as_a_replacement() {
+        let mut gate = gate(Some(1_000), None);
+        let edit = Demand {
+            added_bytes: 0,
+            ..post(5)
+        };
+        assert_eq!(gate.admit(edit, at(0)), Ok(()));
+        assert_eq!(gate.admit(post(1_000), at(1)), Ok(()));
+        assert_eq!(gate.admit(edit, at(2)), FULL);
+        assert_eq!(gate.admit_to_rate(edit, at(3)), Ok(()));
+        assert_eq!(gate.replacements(), 1);
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub(crate) type ServerId = [u8; 16];
 
 /// The maximum number of questions of one kind that wait for one server. Further ones get no answer.
 const QUESTIONS_MAX: usize = 1_024;
-/// The number of lookups of repeats in flight. Each is a linearizable read that searches a channel's keys.
+/// The number of checks of refused writes in flight. Each is a linearizable read of a channel's keys or of one message.
 const REPEATS_MAX: usize = 32;
 
 /// The state that writers, the meter and the exchange share.
@@ -59,7 +59,7 @@ pub(crate) struct Usage {
     state: Mutex<State>,
     /// Whether any server has a quota. Without one, a write takes no lock.
     has_quotas: AtomicBool,
-    /// Paces the lookups with which a full server tells a repeat from a new write.
+    /// Paces the lookups with which a full server tells a repeat or a shrinking edit from a write that adds data.
     pub(crate) repeats: Arc<Pool>,
     meter_wakeup: Notify,
     exchange_wakeup: Notify,
@@ -148,16 +148,22 @@ impl Usage {
         }))
     }
 
-    /// Like [`Usage::admit`], for a command that is known to store nothing. Only the rate applies.
+    /// Like [`Usage::admit`], for a command that is known to add nothing. Only the rate applies.
     ///
     /// # Errors
     /// As for [`Usage::admit`].
-    pub(crate) fn admit_repeat(
+    pub(crate) fn admit_to_rate(
         &self,
         server: &ServerId,
         command: &EncodedCommand,
     ) -> Result<(), QuotaExceeded> {
         self.charge(server, command, Gate::admit_to_rate).map(drop)
+    }
+
+    /// Returns the number of edits and other replacing writes that [`Usage::admit`] has admitted under the server's
+    /// quota, or `None` if it has none.
+    pub(crate) fn replacements(&self, server: &ServerId) -> Option<u64> {
+        Some(lock(&self.state).limited.get(server)?.gate.replacements())
     }
 
     pub(crate) fn count_refusal(&self, exceeded: QuotaExceeded) {
