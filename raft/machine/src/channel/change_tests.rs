@@ -911,6 +911,22 @@ fn a_tally_reads_only_new_messages_and_the_neighbors_of_changed_ones() {
 }
 
 #[test]
+fn a_tally_that_cannot_keep_up_with_changes_still_covers_the_channel() {
+    let (mut channel, mut tally) = (Channel::new(), Tally::default());
+    channel.apply(&vec![post("ada", "hello", None, plain()); 300]);
+    assert!(!tally.update(&channel.history(), &mut 2_000).unwrap());
+    assert!(!tally.covers(&channel.history()));
+    let size = measure(&mut tally, &channel, u64::MAX);
+    for _ in 0..10 {
+        let edits = [1, 150, 300].map(|seq| edit(seq, "ada", "howdy", None));
+        channel.apply(&edits);
+        assert!(!tally.update(&channel.history(), &mut 2_000).unwrap());
+        assert!(tally.covers(&channel.history()));
+        assert_eq!(tally.size(), size);
+    }
+}
+
+#[test]
 fn only_a_command_that_stores_text_has_a_demand_and_only_its_repeat_is_known() {
     let mut channel = Channel::new();
     channel.post("", streaming()).unwrap();

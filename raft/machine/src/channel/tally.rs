@@ -146,6 +146,12 @@ impl Tally {
         Ok(is_current)
     }
 
+    /// Whether every message has been measured at least once, so that [`Tally::size`] lacks only some changes.
+    #[must_use]
+    pub fn covers(&self, history: &History<'_>) -> bool {
+        self.last_seq() >= history.head.seq
+    }
+
     fn last_seq(&self) -> u64 {
         self.seq_before(self.blocks.len())
     }

@@ -33,6 +33,7 @@ use super::Usage;
 use super::ledger::Ledger;
 use super::shares::Holding;
 use super::tallies;
+use super::tallies::Progress;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::controllers::runner::Controller;
@@ -51,6 +52,8 @@ const CHANNEL_COST_BYTES: u64 = 4 << 10;
 const PAGE_ROWS: u16 = 256;
 /// The time after its last question at which a server without a size quota is no longer metered.
 const IDLE_MAX: Duration = Duration::from_secs(60 * 60);
+/// The time after which a question gets an approximate answer, because a channel can change faster than it is measured.
+const CURRENT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Meter {
     usage: Arc<Usage>,
@@ -93,8 +96,10 @@ struct Account {
     asked_at: Option<Instant>,
     outdated: BTreeSet<u64>,
     round: BTreeSet<u64>,
-    /// Whether the round has left a channel partly measured.
-    is_round_partial: bool,
+    /// The worst state in which the round has left a channel.
+    round_progress: Progress,
+    /// The start of the first round for `awaiting_round`.
+    awaited_since: Option<Instant>,
     awaiting_count: Vec<oneshot::Sender<Holding>>,
     awaiting_next_round: Vec<oneshot::Sender<Holding>>,
     awaiting_round: Vec<oneshot::Sender<Holding>>,
@@ -180,7 +185,7 @@ impl Books {
             if spent_bytes < STEP_BYTES
                 && let Some(server) = self.turns.pop_front()
             {
-                spent_bytes += self.take_turn(server)?;
+                spent_bytes += self.take_turn(server, now)?;
             }
         }
         Ok(!self.turns.is_empty())
@@ -316,9 +321,9 @@ impl Books {
     }
 
     /// Does some of a server's work, and returns its cost.
-    fn take_turn(&mut self, server: ServerId) -> Result<u64, ReadError> {
+    fn take_turn(&mut self, server: ServerId, now: Instant) -> Result<u64, ReadError> {
         let mut budget_bytes = TURN_BYTES - CHANNEL_COST_BYTES;
-        let result = self.work(server, &mut budget_bytes);
+        let result = self.work(server, &mut budget_bytes, now);
         let account = self.account(server);
         account.has_turn = false;
         if account.has_work() {
@@ -327,31 +332,31 @@ impl Books {
         result.map(|()| TURN_BYTES - budget_bytes)
     }
 
-    fn work(&mut self, server: ServerId, budget_bytes: &mut u64) -> Result<(), ReadError> {
+    fn work(
+        &mut self,
+        server: ServerId,
+        budget_bytes: &mut u64,
+        now: Instant,
+    ) -> Result<(), ReadError> {
         if !self.account(server).is_listed {
             *budget_bytes /= 2;
             if !self.list_page(server).map_err(storage_error)? {
                 return Ok(());
             }
         }
-        self.account(server).begin_round();
+        self.account(server).begin_round(now);
         while *budget_bytes > 0
             && let Some(group) = self.account(server).round.pop_first()
         {
             match self.measure(group, budget_bytes) {
-                Ok(true) => {}
-                Ok(false) => {
-                    let account = self.account(server);
-                    account.outdated.insert(group);
-                    account.is_round_partial = true;
-                }
+                Ok(progress) => self.account(server).record(group, progress),
                 Err(ReadError::Stopping) => return Err(ReadError::Stopping),
                 // One damaged replica must not stop the others. Its next change causes another attempt.
                 Err(error) => tracing::warn!(group, %error, "cannot measure a replica's size"),
             }
         }
         let holding = self.ledger.holding(server);
-        for sender in self.account(server).take_answerable() {
+        for sender in self.account(server).take_answerable(now) {
             // The receiver may have timed out.
             let _ = sender.send(holding.clone());
         }
@@ -374,11 +379,11 @@ impl Books {
         Ok(account.is_listed)
     }
 
-    /// Measures a replica, and returns whether the measurement is complete.
-    fn measure(&mut self, group: u64, budget_bytes: &mut u64) -> Result<bool, ReadError> {
+    /// Continues the measurement of a replica.
+    fn measure(&mut self, group: u64, budget_bytes: &mut u64) -> Result<Progress, ReadError> {
         let (groups, id) = (Arc::clone(&self.usage.groups), GroupId(group));
         let Some((_, previous)) = self.ledger.local(group) else {
-            return Ok(true);
+            return Ok(Progress::Current);
         };
         if groups.registry.look(id, |_| ()).is_some() {
             self.watched.insert(group);
@@ -387,12 +392,12 @@ impl Books {
             if position.last > position.applied {
                 self.woken.insert(id);
                 self.to_wake.push(group);
-                return Ok(false);
+                return Ok(Progress::Partial);
             }
         }
-        let (mut measured, is_complete) = tallies::update(&groups, id, budget_bytes)?;
+        let (mut measured, progress) = tallies::update(&groups, id, budget_bytes)?;
         *budget_bytes = budget_bytes.saturating_sub(CHANNEL_COST_BYTES);
-        if !is_complete {
+        if progress != Progress::Current {
             measured.applied = previous.applied;
         }
         self.ledger.set(group, measured);
@@ -400,7 +405,7 @@ impl Books {
         if groups.is_deleted(id)? {
             tallies::delete(&groups.ctx.store, id)?;
         }
-        Ok(is_complete)
+        Ok(progress)
     }
 }
 
@@ -425,19 +430,37 @@ impl Account {
         !self.is_listed || !self.round.is_empty() || self.needs_round()
     }
 
-    fn begin_round(&mut self) {
+    fn begin_round(&mut self, now: Instant) {
         if self.round.is_empty() && self.needs_round() {
-            (self.round, self.is_round_partial) = (take(&mut self.outdated), false);
+            (self.round, self.round_progress) = (take(&mut self.outdated), Progress::Current);
             enqueue(
                 &mut self.awaiting_round,
                 take(&mut self.awaiting_next_round),
             );
+            if !self.awaiting_round.is_empty() {
+                self.awaited_since.get_or_insert(now);
+            }
         }
     }
 
-    fn take_answerable(&mut self) -> Vec<oneshot::Sender<Holding>> {
+    fn record(&mut self, group: u64, progress: Progress) {
+        if progress != Progress::Current {
+            self.outdated.insert(group);
+        }
+        self.round_progress = self.round_progress.max(progress);
+    }
+
+    fn take_answerable(&mut self, now: Instant) -> Vec<oneshot::Sender<Holding>> {
         let mut senders = take(&mut self.awaiting_count);
-        if self.round.is_empty() && !self.is_round_partial {
+        let is_good_enough = match self.round_progress {
+            Progress::Current => true,
+            Progress::Approximate => {
+                (self.awaited_since).is_some_and(|at| now >= at + CURRENT_WAIT_MAX)
+            }
+            Progress::Partial => false,
+        };
+        if self.round.is_empty() && is_good_enough {
+            self.awaited_since = None;
             senders.append(&mut self.awaiting_round);
         }
         senders
@@ -455,5 +478,37 @@ fn enqueue(waiting: &mut Vec<oneshot::Sender<Holding>>, new: Vec<oneshot::Sender
         waiting.retain(|sender| !sender.is_closed());
         waiting.extend(new);
         waiting.truncate(QUESTIONS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a round that leaves each channel in the given state, and returns the number of answered questions.
+    fn run_round(account: &mut Account, channels: &[Progress], now: Instant) -> usize {
+        account.begin_round(now);
+        account.round.clear();
+        for (group, progress) in (1..).zip(channels) {
+            account.record(group, *progress);
+        }
+        account.take_answerable(now).len()
+    }
+
+    #[test]
+    fn a_question_gets_an_approximate_answer_after_a_wait_but_never_a_partial_one() {
+        use Progress::{Approximate, Current, Partial};
+        let (mut account, start) = (Account::default(), Instant::now());
+        let late = start + CURRENT_WAIT_MAX;
+        let (sender, _first) = oneshot::channel();
+        account.awaiting_next_round.push(sender);
+        assert_eq!(run_round(&mut account, &[Approximate, Current], start), 0);
+        assert_eq!(run_round(&mut account, &[Partial, Approximate], late), 0);
+        assert_eq!(run_round(&mut account, &[Approximate, Current], late), 1);
+
+        let (sender, _second) = oneshot::channel();
+        account.awaiting_next_round.push(sender);
+        assert_eq!(run_round(&mut account, &[Approximate], late), 0);
+        assert_eq!(run_round(&mut account, &[Current], late), 1);
     }
 }

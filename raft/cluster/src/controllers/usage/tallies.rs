@@ -13,12 +13,23 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
 
-/// Continues the measurement of a local replica without opening it. Also returns whether it is complete.
+/// The state of a measurement, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Progress {
+    #[default]
+    Current,
+    /// Every message is measured, but some have changed since.
+    Approximate,
+    /// Some messages have never been measured.
+    Partial,
+}
+
+/// Continues the measurement of a local replica without opening it.
 pub(super) fn update(
     groups: &Groups,
     id: GroupId,
     budget_bytes: &mut u64,
-) -> Result<(Measured, bool), ReadError> {
+) -> Result<(Measured, Progress), ReadError> {
     let (store, name) = (&groups.ctx.store, fact_name(id));
     let era = groups.witness.channel_era(id).to_string();
     let stored = store.fact(&name).map_err(storage_error)?;
@@ -29,8 +40,12 @@ pub(super) fn update(
     let rows = SnapshotRows::new(snapshot);
     let history = History::new(&rows).map_err(storage_error)?;
     let mut tally = stored.clone();
-    let is_complete = tally.update(&history, budget_bytes);
-    let is_complete = is_complete.map_err(storage_error)?;
+    let is_current = tally.update(&history, budget_bytes);
+    let progress = match is_current.map_err(storage_error)? {
+        true => Progress::Current,
+        false if tally.covers(&history) => Progress::Approximate,
+        false => Progress::Partial,
+    };
     if tally != stored {
         store.set_fact_unsynced(&name, tally.encode(&era));
     }
@@ -41,7 +56,7 @@ pub(super) fn update(
             applied,
             channels: 1,
         },
-        is_complete,
+        progress,
     ))
 }
 
