@@ -23,8 +23,9 @@ use crate::parse::restriction::{Misplaced, Place, Restriction};
 use crate::parse::transaction::{TransactionFields, TransactionRequest};
 use crate::parse::unused::{Unused, WithUnused};
 
-/// The maximum length of an era, which a pending join keeps in memory. Valid eras are much shorter.
+/// The maximum length of an era, which a pending join or mark keeps in memory. Valid eras are much shorter.
 const ERA_BYTES_MAX: usize = 128;
+const BAD_ERA: &str = "The field \"era\" must be a string from a \"joined\" frame.";
 
 /// The request in a client's frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,7 +169,7 @@ struct ExtrasFields {
 
 #[derive(Debug, Deserialize)]
 struct SeqField {
-    seq: u64,
+    seq: Option<Value>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -260,16 +261,14 @@ fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
             false => "The field \"after\" must be a number: the seq of a message, or 0.",
         }));
     }
-    let era = address.era.as_str();
-    if era.map_or(!address.era.is_null(), |era| era.len() > ERA_BYTES_MAX) {
-        let reason = "The field \"era\" must be a string from a \"joined\" frame.";
-        return Err(FrameError::Malformed(reason.to_owned()));
+    if !address.era.is_null() && !may_be_era(&address.era) {
+        return Err(malformed(BAD_ERA));
     }
     Ok(Request::Join {
         server: server.ok_or(FrameError::BadId("server"))?,
         resume: Box::new(Resume {
             after,
-            era: era.map(str::to_owned),
+            era: address.era.as_str().map(str::to_owned),
             has_changes,
             wants_state,
         }),
@@ -307,6 +306,10 @@ fn restricted_request(
     {
         return Ok(request);
     }
+    let is_bad_era = |it: &Misplaced| it.restriction == Restriction::Era && !may_be_era(&it.value);
+    if matches!(request, Request::Read { .. }) && conditions.iter().any(is_bad_era) {
+        return Err(FrameError::Malformed(BAD_ERA.to_owned()));
+    }
     let is_comparable = |given: &Misplaced| {
         matches!(given.restriction, Restriction::Username | Restriction::Era)
             && given.value.is_string()
@@ -319,7 +322,7 @@ fn restricted_request(
 
 fn request(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
     let change = |action| {
-        let SeqField { seq } = fields(text)?;
+        let seq = seq(text)?;
         Ok(Request::Change(Box::new(ChangeRequest { seq, action })))
     };
     match frame.r#type.as_str() {
@@ -349,7 +352,7 @@ fn request(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
             Ok(Request::Signal(data.map_err(FrameError::Malformed)?))
         }
         "typing" => Ok(Request::Typing),
-        "read" => fields(text).map(|SeqField { seq }| Request::Read { seq }),
+        "read" => seq(text).map(|seq| Request::Read { seq }),
         "ping" if frame.readiness == Some(Value::Bool(true)) => Ok(Request::Readiness),
         "ping" => Ok(Request::Ping),
         "auth" => match frame.token {
@@ -400,6 +403,21 @@ fn send(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
     })
 }
 
+fn seq(text: &str) -> Result<u64, FrameError> {
+    let seq = fields::<SeqField>(text)?
+        .seq
+        .ok_or_else(|| missing("seq"))?;
+    let reason =
+        "The field \"seq\" must be the seq of a message: a whole number that is not negative.";
+    seq.as_u64()
+        .ok_or_else(|| FrameError::Malformed(reason.to_owned()))
+}
+
+/// Whether a value has the type and the length of an era.
+fn may_be_era(value: &Value) -> bool {
+    value.as_str().is_some_and(|era| era.len() <= ERA_BYTES_MAX)
+}
+
 /// Parses the fields of one type of frame. Frames of other types ignore them.
 fn fields<T: DeserializeOwned>(text: &str) -> Result<T, FrameError> {
     object(text.as_bytes()).map_err(FrameError::Malformed)
@@ -415,6 +433,30 @@ mod tests {
     use proptest::prelude::*;
 
     const ID: Uuid = Uuid::from_u128(7);
+
+    #[test]
+    fn the_error_of_a_read_frame_names_its_malformed_field() {
+        let long_era = format!(r#""seq":1,"era":"{}""#, "1".repeat(ERA_BYTES_MAX + 1));
+        for (fields, expected) in [
+            (r#""era":"0-0""#, r#"The field "seq" is missing."#),
+            (r#""seq":null"#, r#"The field "seq" is missing."#),
+            (r#""seq":"7""#, r#"The field "seq" must be"#),
+            (r#""seq":-1"#, r#"The field "seq" must be"#),
+            (r#""seq":1.5"#, r#"The field "seq" must be"#),
+            (r#""seq":1,"era":5"#, BAD_ERA),
+            (r#""seq":1,"era":["0-0"]"#, BAD_ERA),
+            (long_era.as_str(), BAD_ERA),
+        ] {
+            let frame = format!(r#"{{"type":"read","channel":"{ID}","nonce":"n",{fields}}}"#);
+            let parsed = parse_multiplexed(&frame);
+            let error = parsed.request.unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{fields}: {error}");
+            assert_eq!(
+                (parsed.channel, parsed.nonce.as_deref()),
+                (Some(ID), Some("n"))
+            );
+        }
+    }
 
     #[test]
     fn client_frames() {
