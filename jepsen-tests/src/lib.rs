@@ -51,5 +51,5 @@ pub use cluster::{
     Cluster, ClusterError, ClusterOptions, NodePlace, Oddity, binary_under_test, sweep_abandoned,
 };
 pub use rng::Rng;
-pub use skip::skip;
+pub use skip::{skip, skip_even_in_ci};
 pub use wait::{TimedOut, wait_until};

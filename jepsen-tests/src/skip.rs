@@ -18,6 +18,14 @@ pub fn skip(reason: impl Display) {
         std::env::var_os("CI").is_none_or(|value| value.is_empty()),
         "CI must not skip a test: {reason}"
     );
+    skip_even_in_ci(reason);
+}
+
+/// Like [`skip`], for a test that needs something that CI cannot install, such as a kernel feature.
+///
+/// # Panics
+/// Panics if the list of skipped tests cannot be written.
+pub fn skip_even_in_ci(reason: impl Display) {
     let thread = std::thread::current();
     let line = format!("{}: {reason}\n", thread.name().unwrap_or("a test"));
     eprint!("skipped: {line}");

@@ -20,6 +20,7 @@ mod bad_requests;
 mod bench;
 mod between;
 mod bodies;
+mod cgroup;
 mod changes;
 mod client_commands;
 mod command_line;

@@ -2,12 +2,16 @@
 
 use std::net::SocketAddr;
 
-use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, ConnectOptions, wait_until};
+use accord_jepsen::{
+    Api, ChannelRef, Cluster, ClusterOptions, ConnectOptions, NodePlace, skip_even_in_ci,
+    wait_until,
+};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::cgroup::Cgroup;
 use crate::memory::peak_bytes;
 use crate::state::transact;
 use crate::support::{SOON, options, run, started};
@@ -117,6 +121,63 @@ fn many_readers_of_a_large_state_stay_within_the_memory_limit_with_or_without_a_
         }
         let peaks = [1, 2].map(|node| peak_bytes(&cluster, node));
         assert!(peaks.iter().all(|peak| *peak < MEMORY_BYTES), "{peaks:?}");
+    });
+}
+
+/// The node finds the limit by itself, and the kernel kills it if it needs more.
+#[test]
+fn the_largest_reads_of_many_clients_stay_within_a_kernel_limit() {
+    const READERS: usize = 40;
+    let cgroup = match Cgroup::create(MEMORY_BYTES) {
+        Ok(cgroup) => cgroup,
+        Err(reason) => return skip_even_in_ci(reason),
+    };
+    run(300, async {
+        let places = vec![NodePlace {
+            prefix: cgroup.prefix().into(),
+            ..NodePlace::default()
+        }];
+        let cluster = started(ClusterOptions {
+            places,
+            ..options(1)
+        })
+        .await;
+        let (api, address) = (cluster.api(1), cluster.api(1).address());
+        assert!(cgroup.contains(cluster.pid(1).unwrap()));
+        assert!(pool(&api, "capacity", "responses").await <= (MEMORY_BYTES / 16) as f64);
+        let channel = api.new_channel().await.unwrap();
+        fill_state(&api, &channel).await;
+        for _ in 0..300 {
+            api.post(&channel, "ann", &"x".repeat(15_997))
+                .await
+                .unwrap();
+        }
+        let target = |route: &str| format!("{}/{route}", channel.path());
+        let largest = ["state", "messages?limit=1000"].map(target);
+        for target in &largest {
+            let read = || async { api.get(target).await.map(|it| it.status).ok() };
+            let statuses = join_all((0..2 * READERS).map(|_| read())).await;
+            assert!(statuses.contains(&Some(200)), "{statuses:?}");
+            assert!(statuses.iter().flatten().all(|it| [200, 503].contains(it)));
+        }
+
+        let streams = ["events?state=true", "events?after=0"].map(target);
+        let mut stalled = Vec::new();
+        for target in largest.iter().chain(&streams) {
+            let request = format!("GET {target} HTTP/1.1\r\nHost: {address}\r\n\r\n");
+            let readers = (0..READERS).map(|_| stall(address, request.as_bytes()));
+            stalled.extend(join_all(readers).await);
+        }
+        wait_for(&api, "waiting", "responses", |reads| {
+            reads >= READERS as f64
+        })
+        .await;
+        drop(stalled);
+        wait_for(&api, "waiting", "responses", |reads| reads == 0.0).await;
+        wait_for(&api, "used", "responses", |bytes| bytes == 0.0).await;
+
+        assert_eq!(cluster.exit_status(1), None);
+        assert_eq!(api.get(&largest[0]).await.unwrap().status, 200);
     });
 }
 
