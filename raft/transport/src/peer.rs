@@ -8,7 +8,7 @@ use std::time::Duration;
 use accord_runtime::clock;
 use accord_runtime::lock::lock;
 use bytes::Bytes;
-use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::sync::{Notify, OwnedMutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::call::{CallError, ResponseFuture};
@@ -21,6 +21,9 @@ const BULK_BYTES_MIN: usize = 64 << 10;
 const BULK_BYTES_MAX: usize = 1 << 20;
 /// The interval between checks for catch-up capacity. It is far shorter than the time to send one window.
 const BULK_POLL: Duration = Duration::from_millis(5);
+/// The maximum number of unanswered snapshot chunks to one peer, which keeps each in memory until it is written. They
+/// make 8 MiB, which is enough for 80 MB/s at a round trip of 100 ms.
+const SNAPSHOT_CHUNKS_MAX: usize = 16;
 
 /// A permit to queue one catch-up chunk on a link. Hold it until the chunk is queued.
 #[derive(Debug)]
@@ -121,6 +124,16 @@ impl Peer {
             }
             accord_runtime::pause(BULK_POLL).await;
         }
+    }
+
+    /// Waits until this node may send another snapshot chunk to the peer. Hold the permit until the response arrives.
+    /// Permits are granted in FIFO order.
+    ///
+    /// # Panics
+    /// Never, because nothing closes the semaphore.
+    pub async fn acquire_snapshot_permit(&self) -> SemaphorePermit<'_> {
+        let permit = self.0.snapshot_chunks.acquire().await;
+        permit.expect("nothing closes the semaphore")
     }
 
     /// Returns the link's load since the previous call, or `None` while it is down.
@@ -233,6 +246,7 @@ pub(super) struct PeerState {
     is_full: AtomicBool,
     has_resigned: AtomicBool,
     bulk_lock: Arc<tokio::sync::Mutex<()>>,
+    snapshot_chunks: Semaphore,
     /// The time at which the outgoing link was last lost.
     lost_at: Mutex<Option<Instant>>,
 }
@@ -254,6 +268,7 @@ impl PeerState {
             is_full: AtomicBool::new(false),
             has_resigned: AtomicBool::new(false),
             bulk_lock: Arc::default(),
+            snapshot_chunks: Semaphore::new(SNAPSHOT_CHUNKS_MAX),
             lost_at: Mutex::default(),
         }
     }
@@ -327,5 +342,27 @@ impl PeerState {
         let is_news = known.as_ref() != Some(&sees);
         *known = Some(sees);
         is_news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn all_handles_of_a_peer_share_one_limit_on_snapshot_chunks() {
+        let peer = Peer::silent(2);
+        let (other, mut permits) = (peer.clone(), Vec::new());
+        for _ in 0..SNAPSHOT_CHUNKS_MAX {
+            permits.push(peer.acquire_snapshot_permit().await);
+        }
+        let mut next = pin!(other.acquire_snapshot_permit());
+        let context = &mut Context::from_waker(Waker::noop());
+        assert!(next.as_mut().poll(context).is_pending());
+        drop(permits.pop());
+        assert!(next.as_mut().poll(context).is_ready());
     }
 }

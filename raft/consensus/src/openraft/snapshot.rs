@@ -75,7 +75,8 @@ pub async fn send_snapshot(
     let mut chunks = view.chunks(held, CHUNK_BYTES_MAX);
     let mut number = 0;
     loop {
-        // Read only when the link has room, or each of many transfers would keep a chunk in memory.
+        // Read only when the peer and the link have room, or each of many transfers would keep a chunk in memory.
+        let unanswered = peer.acquire_snapshot_permit().await;
         let turn = peer.acquire_bulk_permit().await;
         let Some((chunk, rest)) = read_chunk(chunks).await? else {
             break;
@@ -95,6 +96,7 @@ pub async fn send_snapshot(
         );
         drop(turn);
         call.await?;
+        drop(unanswered);
         copies.pace(peer.node(), first_missing, bytes).await;
         number += 1;
     }
