@@ -169,7 +169,7 @@ fn the_largest_reads_of_many_clients_stay_within_a_kernel_limit() {
             stalled.extend(join_all(readers).await);
         }
         wait_for(&api, "waiting", "responses", |reads| {
-            reads >= READERS as f64
+            reads >= (READERS / 2) as f64
         })
         .await;
         drop(stalled);

@@ -200,15 +200,16 @@ fn a_full_server_accepts_only_edits_that_shrink_a_message_with_or_without_a_repl
         for (api, seq) in apis.iter().zip(1..) {
             patch(api, &server, json!({"quota": {"stored_bytes": 0}})).await;
             let route = format!("PATCH messages/{seq}");
-            for (body, status) in [
+            let edits = [
                 (json!({"message": "0123456789a"}), 413),
                 (json!({"message": "abcdefghij"}), 413),
                 (json!({"message": "0", "data": [1, 2, 3]}), 413),
                 (json!({"message": "01234"}), 200),
                 (json!({"message": "012345"}), 413),
                 (json!({"data": null}), 200),
-            ] {
-                let key = format!("{seq}{body}");
+            ];
+            for (number, (body, status)) in edits.into_iter().enumerate() {
+                let key = format!("edit-{seq}-{number}");
                 for _first_and_retry in 0..2 {
                     let response = write(api, &channel, &route, &body, &key).await;
                     assert_eq!(response.status, status, "{body}: {}", response.text());
