@@ -47,6 +47,10 @@ impl EventReader {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.receiver.is_empty()
+    }
+
     /// Appends pending events to `out`, until they reach `bytes_max` or about one full buffer.
     pub(super) fn read(&mut self, bytes_max: usize, out: &mut Vec<Bytes>) -> EventsRead {
         let mut bytes = 0;

@@ -11,7 +11,6 @@
 //! - The session is woken for any message that cannot be written directly.
 
 use super::events::EventsRead;
-use super::websocket::FLUSH_BYTES_MAX;
 use super::websocket::encode_frames;
 use std::future::poll_fn;
 use std::io;
@@ -38,6 +37,12 @@ use super::encode::Framing;
 use super::lock;
 use crate::net::shared::SharedStream;
 use crate::net::shared::would_block;
+
+/// A write with events is a copy for one socket. The session sends more events or messages than this itself, because it
+/// charges a slow reader for their memory.
+const COPIED_BYTES_MAX: usize = 2 << 10;
+/// The size of an empty WebSocket ping. A page does not see it, so it does not replace a heartbeat.
+const PING_BYTES: usize = 2;
 
 /// A socket's connection and the state that coordinates its writers.
 #[derive(Debug)]
@@ -159,6 +164,9 @@ impl Outlet {
         let (channel, mut state) = (news.channel(), self.state());
         let lent = state.cursors.lent(channel).filter(|_| state.is_free());
         let found = lent.and_then(|lent| Some((lent, news.after(lent, self.framing)?)));
+        let found = found.filter(|(_, (bytes, _))| {
+            bytes.len() <= COPIED_BYTES_MAX || !state.has_events(channel)
+        });
         let Some((cursor, (mut bytes, upto))) = found else {
             state.wake_session(channel);
             return None;
@@ -269,10 +277,16 @@ impl WriteState {
         self.is_delegated && self.unsent.is_empty() && !self.has_partial_write
     }
 
+    fn has_events(&mut self, channel: Uuid) -> bool {
+        self.cursors
+            .events(channel)
+            .is_some_and(|it| !it.is_empty())
+    }
+
     /// Puts a channel's pending events before `bytes`. Returns true if there were any.
     fn prepend_events(&mut self, channel: Uuid, bytes: &mut Bytes) -> bool {
         let (reader, mut events) = (self.cursors.events(channel), Vec::new());
-        if reader.is_some_and(|it| it.read(FLUSH_BYTES_MAX, &mut events) == EventsRead::Partly) {
+        if reader.is_some_and(|it| it.read(COPIED_BYTES_MAX, &mut events) == EventsRead::Partly) {
             self.wake_session(channel);
         }
         if !events.is_empty() {
@@ -344,7 +358,7 @@ impl AsyncWrite for Connection {
         self.poll_write_after_flush(context, |stream, state| {
             let written = stream.try_write(bytes)?;
             state.has_partial_write = written < bytes.len();
-            state.has_written = true;
+            state.has_written |= written > PING_BYTES;
             Ok(written)
         })
     }
@@ -469,6 +483,10 @@ mod tests {
         assert_eq!(read(&mut client).await, 1);
         assert!(!outlet.state().needs_wakeup);
         assert!(outlet.has_sent(ID, 1) && !outlet.has_sent(ID, 2));
+
+        events.send(EphemeralEvent::Frame("{}".into())).unwrap();
+        assert_eq!(deliver_to(&outlet, &AtomicU64::new(10)), 0);
+        assert!(outlet.state().needs_wakeup && outlet.state().has_events(ID));
     }
 
     #[tokio::test]

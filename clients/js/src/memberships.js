@@ -117,6 +117,7 @@ export class Memberships extends StateEmitter {
     for (const update of recorded) apply(items, update);
     this.#items = items;
     this.update({ status: "ready", error: undefined, channels: [...items.values()] });
+    this.#applyHeads();
     this.#marks.review();
   }
 
@@ -155,12 +156,13 @@ export class Memberships extends StateEmitter {
     this.#marks.review();
   }
 
-  /** The head of an unlisted channel is kept, because a message can overtake `channel_added`. */
+  /** The head of an unlisted channel is kept, because a message can overtake the list or `channel_added`. */
   #applyHeads() {
     this.#headsTimer.clear();
     this.#areHeadsDue = false;
     for (const [channel, seq] of this.#heads) {
-      if (this.#items.has(channel)) this.#heads.delete(channel);
+      if (!this.#items.has(channel)) continue;
+      this.#heads.delete(channel);
       this.#receive({ type: "head", channel, seq });
     }
   }

@@ -55,6 +55,7 @@ describe("three nodes", () => {
     ["kill -9", (node) => node.kill(), 1006],
     ["SIGTERM", (node) => node.kill("SIGTERM"), 1001],
     ["SIGSTOP", (node) => node.freeze(), 1006, { pingMs: 500, timeoutMs: 2000 }],
+    ["SIGSTOP, with heartbeats", (node) => node.freeze(), 1006, { timeoutMs: 2000 }],
   ]) {
     it(`deliver each message once and in order through ${fault}`, async () => {
       const pages = [];
