@@ -182,6 +182,23 @@ fn state_and_a_serial_agent_on_five_nodes() {
     }
 }
 
+/// Each node measures only some of the server's channels, and learns the rest from its peers.
+#[test]
+fn a_full_server_on_five_nodes() {
+    use FaultKind::{Kill, PartitionOne};
+    let settings = Settings {
+        nodes: 5,
+        workloads: vec![Workload::Quota],
+        channels_asked: Some(1),
+        ..Settings::new(161)
+    };
+    let episode = survives_as(&settings, &[Kill, PartitionOne], NetworkKind::Proxy, 12);
+    let operations = &episode.report.figures.operations;
+    for name in ["quota_post", "quota_refuse_size"] {
+        assert!(operations[name].ok > 0, "{operations:?}");
+    }
+}
+
 /// A node is cut off for longer than it may serve private channels, while members are removed.
 #[test]
 fn private_channels_on_a_partitioned_node() {
@@ -203,6 +220,7 @@ fn private_channels_on_a_partitioned_node() {
         operations.contains_key("members_refuse_former"),
         "{operations:?}"
     );
+    assert!(operations["members_socket_mark"].ok > 0, "{operations:?}");
 }
 
 #[test]

@@ -199,7 +199,10 @@ impl Trial<'_> {
                 workloads.retain(|it| {
                     !matches!(
                         it,
-                        Workload::Changes | Workload::Members | Workload::State(_)
+                        Workload::Changes
+                            | Workload::Members
+                            | Workload::State(_)
+                            | Workload::Quota
                     )
                 });
                 (workloads, 100.0)

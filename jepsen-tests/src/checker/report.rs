@@ -151,10 +151,13 @@ pub enum Property {
     P37,
     P38,
     P39,
+    P40,
+    P41,
+    P42,
 }
 
 impl Property {
-    pub const ALL: [Property; 39] = [
+    pub const ALL: [Property; 42] = [
         Property::P1,
         Property::P2,
         Property::P3,
@@ -194,6 +197,9 @@ impl Property {
         Property::P37,
         Property::P38,
         Property::P39,
+        Property::P40,
+        Property::P41,
+        Property::P42,
     ];
 
     /// The promise in words.
@@ -251,6 +257,13 @@ impl Property {
             Property::P38 => "a listener misses no write, and ends with the state",
             Property::P39 => {
                 "a serial agent answers in log order, and its count equals its replies"
+            }
+            Property::P40 => {
+                "a server with a quota stores each acknowledged write, and no refused one"
+            }
+            Property::P41 => "a full server does not refuse the retry of a stored post",
+            Property::P42 => {
+                "after healing usage equals the content, and all nodes follow the quota"
             }
         }
     }

@@ -3,8 +3,8 @@
 //! The first line is the header: format, version, seed, nodes, channels. Every other line is one
 //! record in order of time: an operation (at its invocation, with its outcome), a stream (at its
 //! opening, with its end), an event of a stream, or a fault. Then come the records of the `changes`,
-//! `members` and state workloads, the backups, each restore, the ending and the messages of its final logs. `grep` and
-//! `jq` are enough to look into it.
+//! `members`, `quota` and state workloads, the backups, each restore, the ending and the messages of its final logs.
+//! `grep` and `jq` are enough to look into it.
 //!
 //! Invariants:
 //! - reading what was written gives the equal history, even one whose times are out of order;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::backups::{Backups, Restore};
 use super::{
     Ending, FaultRecord, FinalLog, History, Nanos, Operation, Seen, Stream, StreamEvent, changes,
-    members, state,
+    members, quota, state,
 };
 
 const FORMAT: &str = "accord-history";
@@ -65,6 +65,9 @@ pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
     }
     if let Some(snapshot) = &history.members_snapshot {
         line(&mut out, &Written::MembersSnapshot(snapshot))?;
+    }
+    for entry in &history.quota {
+        line(&mut out, &Written::Quota(entry))?;
     }
     for entry in &history.state {
         line(&mut out, &Written::State(entry))?;
@@ -141,6 +144,7 @@ fn take(history: &mut History, record: Record) -> Result<(), &'static str> {
         Record::Change(entry) => history.changes.push(entry),
         Record::Member(entry) => history.members.push(entry),
         Record::MembersSnapshot(snapshot) => history.members_snapshot = Some(snapshot),
+        Record::Quota(entry) => history.quota.push(entry),
         Record::State(entry) => history.state.push(entry),
         Record::Backups(backups) => history.backups = Some(backups),
         Record::Restore(restore) => history.restores.push(restore),
@@ -176,6 +180,7 @@ enum Written<'h> {
     Change(&'h changes::Entry),
     Member(&'h members::Entry),
     MembersSnapshot(&'h members::Snapshot),
+    Quota(&'h quota::Entry),
     State(&'h state::Entry),
     Backups(&'h Backups),
     Restore(&'h Restore),
@@ -193,6 +198,7 @@ enum Record {
     Change(changes::Entry),
     Member(members::Entry),
     MembersSnapshot(members::Snapshot),
+    Quota(quota::Entry),
     State(state::Entry),
     Backups(Backups),
     Restore(Restore),

@@ -43,6 +43,12 @@ pub enum Action {
         channel: String,
         seq: u64,
     },
+    /// A mark in a `read` frame. `confirmed` is the `seq` of the node's `read` frame.
+    SocketMark {
+        channel: String,
+        seq: u64,
+        confirmed: Option<u64>,
+    },
     /// `posted` is the time at which the post of the newest message was invoked.
     Read {
         channel: String,
@@ -123,6 +129,7 @@ impl Action {
             Self::ListMembers { .. } => "list_members",
             Self::Post { .. } => "post",
             Self::Mark { .. } => "mark",
+            Self::SocketMark { .. } => "socket_mark",
             Self::Read { .. } => "read",
             Self::Connect { .. } => "connect",
             Self::Receive { .. } => "receive",
@@ -136,6 +143,7 @@ impl Action {
         match self {
             Self::Post { channel }
             | Self::Mark { channel, .. }
+            | Self::SocketMark { channel, .. }
             | Self::Read { channel, .. }
             | Self::Connect { channel }
             | Self::Receive { channel, .. } => Some(channel),

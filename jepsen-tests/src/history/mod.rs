@@ -10,6 +10,7 @@ pub mod clock;
 pub mod edn;
 pub mod jsonl;
 pub mod members;
+pub mod quota;
 pub mod recorder;
 #[cfg(test)]
 mod sample;
@@ -52,6 +53,9 @@ pub struct History {
     pub members: Vec<members::Entry>,
     #[serde(default)]
     pub members_snapshot: Option<members::Snapshot>,
+    /// The records of the `quota` workload, in order of their end.
+    #[serde(default)]
+    pub quota: Vec<quota::Entry>,
     /// The records of the workloads on channel state.
     #[serde(default)]
     pub state: Vec<state::Entry>,

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
     Action, ChannelIx, Ending, FaultRecord, History, Operation, Outcome, RunClock, Seen, Stream,
-    StreamEnd, StreamEvent, Via, changes, members, state,
+    StreamEnd, StreamEvent, Via, changes, members, quota, state,
 };
 
 /// Why an operation is unknown that has no answer when the run ends.
@@ -37,6 +37,7 @@ struct Record {
     faults: Vec<FaultRecord>,
     changes: Vec<changes::Entry>,
     members: Vec<members::Entry>,
+    quota: Vec<quota::Entry>,
     state: Vec<state::Entry>,
     processes: u32,
     subscribers: u32,
@@ -189,6 +190,11 @@ impl Recorder {
         self.record().members.push(entry);
     }
 
+    /// Adds a record of the `quota` workload.
+    pub fn quota(&self, entry: quota::Entry) {
+        self.record().quota.push(entry);
+    }
+
     /// Adds a record of a workload on channel state.
     pub fn state(&self, entry: state::Entry) {
         self.record().state.push(entry);
@@ -214,6 +220,7 @@ impl Recorder {
             ending,
             changes: std::mem::take(&mut record.changes),
             members: std::mem::take(&mut record.members),
+            quota: std::mem::take(&mut record.quota),
             state: std::mem::take(&mut record.state),
             ..History::default()
         }

@@ -47,6 +47,7 @@ pub fn small() -> History {
         changes: Vec::new(),
         members: Vec::new(),
         members_snapshot: None,
+        quota: Vec::new(),
         state: Vec::new(),
         backups: None,
         restores: Vec::new(),

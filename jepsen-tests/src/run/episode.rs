@@ -182,6 +182,10 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     if members_snapshot.is_none() && settings.workloads.contains(&Workload::Members) {
         say("the members workload did not run: it could not create private channels");
     }
+    Box::pin(ending::quota::look(&context, &ending, settings.seed)).await;
+    if context.quota.channels().is_empty() && settings.workloads.contains(&Workload::Quota) {
+        say("the quota workload did not run: it could not set a quota");
+    }
     let _ = phase.send(Phase::Done);
     reasons.extend(drained(&mut subscribers, "a subscriber").await);
     if let Some(backups) = &mut backups {

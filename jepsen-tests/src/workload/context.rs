@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{Phase, changes, members, state};
+use super::{Phase, changes, members, quota, state};
 use crate::client::access::Access;
 use crate::client::api::Api;
 use crate::client::http::Http;
@@ -42,6 +42,7 @@ pub struct Context {
     pub commands: u64,
     pub changes: changes::Board,
     pub members: members::Board,
+    pub quota: quota::Board,
     pub state: state::Board,
     /// The nodes that clients use, each with the time until which it is avoided.
     nodes: Mutex<Vec<(NodeAddress, Nanos)>>,
@@ -76,6 +77,7 @@ impl Context {
             commands: 0,
             changes: changes::Board::default(),
             members: members::Board::default(),
+            quota: quota::Board::default(),
             state: state::Board::default(),
             reached: Mutex::new(BTreeMap::new()),
             oddities: Mutex::new(Oddities::default()),

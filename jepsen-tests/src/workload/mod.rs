@@ -18,6 +18,7 @@ pub mod members;
 pub mod names;
 pub mod outcome;
 pub mod pace;
+pub mod quota;
 pub mod rest;
 pub mod retries;
 pub mod sessions;
@@ -95,10 +96,12 @@ pub enum Workload {
     Members,
     /// Transactions on the state of one channel. [`Kind::Tally`] is not among the usual ones, like `Commands`.
     State(Kind),
+    /// Posts and deletions in a server that is at its quota.
+    Quota,
 }
 
 impl Workload {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -115,9 +118,10 @@ impl Workload {
         Self::State(Kind::Bank),
         Self::State(Kind::Churn),
         Self::State(Kind::Tally),
+        Self::Quota,
     ];
     /// Those of an episode for which none are named.
-    pub const USUAL: [Self; 14] = [
+    pub const USUAL: [Self; 15] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -132,6 +136,7 @@ impl Workload {
         Self::State(Kind::Counter),
         Self::State(Kind::Bank),
         Self::State(Kind::Churn),
+        Self::Quota,
     ];
 
     pub fn name(self) -> &'static str {
@@ -148,6 +153,7 @@ impl Workload {
             Self::Changes => "changes",
             Self::Members => "members",
             Self::State(kind) => kind.name(),
+            Self::Quota => "quota",
         }
     }
 
@@ -162,7 +168,7 @@ impl Workload {
             Self::Conditional | Self::Listing => 2,
             Self::Commands => commands::CLIENTS,
             // These start several kinds of client.
-            Self::Changes | Self::Members | Self::State(_) => 1,
+            Self::Changes | Self::Members | Self::State(_) | Self::Quota => 1,
         }
     }
 
@@ -180,7 +186,8 @@ impl Workload {
             | Self::Linearizable
             | Self::Changes
             | Self::Members
-            | Self::State(_) => 0.0,
+            | Self::State(_)
+            | Self::Quota => 0.0,
         }
     }
 }
@@ -255,6 +262,10 @@ pub fn start(context: &Arc<Context>, workloads: &[Workload], rate: f64, seed: u6
                 }
                 Workload::Members => {
                     members::start(context, client.rng, &mut clients);
+                    continue;
+                }
+                Workload::Quota => {
+                    quota::start(client, &mut clients);
                     continue;
                 }
                 Workload::State(kind) => {

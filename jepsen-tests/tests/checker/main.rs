@@ -7,6 +7,7 @@ mod edn;
 mod independent;
 mod members;
 mod planted;
+mod quota;
 mod random;
 mod simulated;
 mod sketch;

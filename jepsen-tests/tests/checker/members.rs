@@ -163,6 +163,27 @@ fn a_mark_is_not_lost_moved_back_or_invented() {
 }
 
 #[test]
+fn a_confirmed_frame_is_a_durable_mark() {
+    let listed = |second, seq| ok(MEMBER, second, own(false, seq));
+    let confirmed = |seq, confirmed| ok(MEMBER, 30, socket_mark(seq, Some(confirmed)));
+    let unknown = |action| ended(Info, ok(MEMBER, 29, action));
+    expect([confirmed(3, 3), listed(31, 3)], &[]);
+    expect([confirmed(3, 3), listed(31, 2)], &[P30]);
+    expect(
+        [unknown(socket_mark(3, None)), listed(31, 2), listed(32, 3)],
+        &[],
+    );
+    // The confirmation of another device's mark is a promise too.
+    expect([unknown(mark(3)), confirmed(1, 3), listed(31, 3)], &[]);
+    expect([unknown(mark(3)), confirmed(1, 3), listed(31, 2)], &[P30]);
+    expect([confirmed(1, 3)], &[P30]);
+    expect([confirmed(3, 2)], &[P30]);
+    expect([ok(FORMER, 11, socket_mark(3, Some(0)))], &[]);
+    expect([ok(FORMER, 17, socket_mark(3, Some(3)))], &[P28]);
+    expect([hidden(MEMBER, 30, socket_mark(3, None))], &[P29]);
+}
+
+#[test]
 fn a_new_membership_starts_at_most_at_the_head() {
     let rejoined = |seq| {
         [
@@ -306,6 +327,15 @@ fn connect() -> Action {
 fn mark(seq: u64) -> Action {
     let channel = CHANNEL.to_owned();
     Action::Mark { channel, seq }
+}
+
+fn socket_mark(seq: u64, confirmed: Option<u64>) -> Action {
+    let channel = CHANNEL.to_owned();
+    Action::SocketMark {
+        channel,
+        seq,
+        confirmed,
+    }
 }
 
 fn read(second: Option<u64>) -> Action {

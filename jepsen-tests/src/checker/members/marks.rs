@@ -4,7 +4,35 @@ use super::model::Model;
 use crate::checker::Property;
 use crate::history::members::{Action, Entry, Outcome};
 
-pub(super) fn check(model: &Model<'_>, list: &Entry, add: &mut impl FnMut(Property, String)) {
+pub(super) fn check(model: &Model<'_>, entry: &Entry, add: &mut impl FnMut(Property, String)) {
+    check_confirmation(model, entry, add);
+    check_list(model, entry, add);
+}
+
+/// A former member may be confirmed 0. Nobody sends a mark above the head, so a member's is never lowered.
+fn check_confirmation(model: &Model<'_>, entry: &Entry, add: &mut impl FnMut(Property, String)) {
+    let Action::SocketMark {
+        channel,
+        seq,
+        confirmed: Some(confirmed),
+    } = &entry.action
+    else {
+        return;
+    };
+    let relation = model.relation(&entry.user, channel);
+    let is_lowered = confirmed < seq
+        && relation
+            .member_since(entry.invoked, entry.returned)
+            .is_some();
+    if is_lowered || (*confirmed > 0 && !has_origin(model, entry, channel, *confirmed)) {
+        add(
+            Property::P30,
+            format!("{channel} confirmed {confirmed} for the mark {seq}"),
+        );
+    }
+}
+
+fn check_list(model: &Model<'_>, list: &Entry, add: &mut impl FnMut(Property, String)) {
     let Action::ListOwn { is_stale, items } = &list.action else {
         return;
     };

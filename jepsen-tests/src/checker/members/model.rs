@@ -25,7 +25,7 @@ pub(super) struct Relation<'h> {
     /// Additions and removals.
     changes: Vec<&'h Entry>,
     pub(super) marks_sent: Vec<(&'h Entry, u64)>,
-    /// The marks in linearizable lists.
+    /// The marks in linearizable lists and in confirmations.
     pub(super) marks_listed: Vec<(&'h Entry, u64)>,
 }
 
@@ -67,6 +67,17 @@ impl<'h> Model<'h> {
             Action::Mark { channel, seq } => {
                 let relation = self.relations.entry(key(channel)).or_default();
                 relation.marks_sent.push((entry, *seq));
+            }
+            Action::SocketMark {
+                channel,
+                seq,
+                confirmed,
+            } => {
+                let relation = self.relations.entry(key(channel)).or_default();
+                relation.marks_sent.push((entry, *seq));
+                relation
+                    .marks_listed
+                    .extend(confirmed.map(|seq| (entry, seq)));
             }
             Action::ListOwn {
                 is_stale: false,

@@ -8,6 +8,7 @@ pub(super) mod logs;
 pub mod members;
 pub(super) mod membership;
 mod patience;
+pub mod quota;
 pub mod state;
 
 use std::collections::BTreeMap;

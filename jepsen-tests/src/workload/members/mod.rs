@@ -4,6 +4,7 @@
 //! write in the whole cluster. Otherwise `?username=` names the user.
 
 mod manager;
+mod marks;
 mod session;
 mod sockets;
 mod user;
@@ -64,6 +65,9 @@ pub(super) fn start(context: &Arc<Context>, mut seeds: Rng, clients: &mut Client
         clients
             .subscribers
             .spawn(sockets::follow_list(client(name, 0)));
+    }
+    for name in USERS {
+        clients.askers.spawn(marks::send(client(name, DEVICES)));
     }
 }
 

@@ -114,12 +114,15 @@ impl Session {
         Some(seq)
     }
 
+    /// Returns the highest acknowledged `seq`.
+    pub(super) fn head(&self, channel: &ChannelRef) -> u64 {
+        let heads = lock(&self.context.members.heads);
+        heads.get(&channel.channel).copied().unwrap_or(0)
+    }
+
     /// Marks the message that is `behind` messages before the highest acknowledged one.
     pub async fn mark(&self, node: NodeAddress, channel: &ChannelRef, behind: u64) {
-        let head = lock(&self.context.members.heads)
-            .get(&channel.channel)
-            .copied();
-        let seq = head.unwrap_or(0).saturating_sub(behind);
+        let seq = self.head(channel).saturating_sub(behind);
         let path = format!("{}/read", channel.path());
         let (attempt, _) = self
             .send::<()>(node, "PUT", &path, Some(json!({"seq": seq})))
