@@ -668,6 +668,10 @@ impl World {
             return Some(format!("node {id} does not run"));
         }
         for (group, length) in checker.lengths() {
+            // The channels with a quota have no sockets. A replica of theirs may lag until the next request.
+            if self.common.shape.has_features && group != 0 && !self.common.has_channel(group) {
+                continue;
+            }
             for node in checker.replicas(group) {
                 let probes = nodes.get(&node).map(Node::probe).unwrap_or_default();
                 let open = probes.iter().find(|probe| probe.group() == group);

@@ -11,6 +11,7 @@ use accord_raft::names::IdempotencyKey;
 use accord_raft::names::ServerName;
 use uuid::Uuid;
 
+use super::quota;
 use crate::world::Common;
 
 pub const CHANNELS: usize = VISIBILITIES.len();
@@ -19,8 +20,9 @@ pub(super) const VISIBILITIES: [Visibility; 3] =
 /// The users whose memberships change. They are few, so that nodes often change the same one at once.
 pub(super) const USERS: [&str; 3] = ["u0", "u1", "u2"];
 
-/// Creates all channels. Their ids are fixed, so several nodes may call this at once.
+/// Creates all channels, also those with a quota. Their ids are fixed, so several nodes may call this at once.
 pub async fn create_channels(common: &Common, node: &Node) -> Option<()> {
+    quota::create(common, node).await?;
     let key = IdempotencyKey::parse("features").expect("letters are a key");
     let name = ServerName::parse("features").expect("letters are a name");
     let server = Uuid::from_bytes(node.create_server(name, Some(&key)).await.ok()?.id);

@@ -26,6 +26,7 @@ use super::history::Contents;
 use super::history::Outcome;
 use super::history::UserList;
 use super::members;
+use super::quota;
 use super::state;
 use crate::clients::pause;
 use crate::world::Common;
@@ -64,6 +65,7 @@ async fn attempt(common: &Common, node: &Node, source: &str) -> Option<Contents>
         probe_ban(node, &targets[*channel], *channel, list)
     });
     let ban_probes = all(probes).await?;
+    let quota = quota::read(node).await?;
     Some(Contents {
         source: source.to_owned(),
         span: common.features.history.borrow_mut().end(span),
@@ -71,10 +73,11 @@ async fn attempt(common: &Common, node: &Node, source: &str) -> Option<Contents>
         user_lists,
         member_lists,
         ban_probes,
+        quota,
     })
 }
 
-async fn read_channel(node: &Node, channel: &Arc<Channel>) -> Option<ChannelContents> {
+pub(super) async fn read_channel(node: &Node, channel: &Arc<Channel>) -> Option<ChannelContents> {
     let state = state::read(node, channel, "", Consistency::Linearizable).await?;
     let (head, mut messages) = (state.pos.seq, BTreeMap::new());
     loop {

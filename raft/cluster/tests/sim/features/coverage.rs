@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use accord_raft::QuotaExceeded;
 use accord_raft::Visibility;
 use accord_raft::machine::channel::ChangeRejection;
 use accord_raft::machine::directory::members::Change;
@@ -9,10 +10,11 @@ use accord_raft::machine::directory::members::Change;
 use super::channels::VISIBILITIES;
 use super::history::History;
 use super::history::Outcome;
+use super::history::QuotaAction;
 
 type Counter = fn(&History) -> usize;
 
-const COUNTERS: [(&str, Counter); 16] = [
+const COUNTERS: [(&str, Counter); 21] = [
     ("conditional transactions", |history| {
         let all = history.transactions.iter();
         all.filter(|it| it.outcome.is_acknowledged() && !it.transaction.conditions.is_empty())
@@ -34,6 +36,11 @@ const COUNTERS: [(&str, Counter); 16] = [
     }),
     ("read marks", |history| {
         member_changes(history, |change, _| matches!(change, Change::Read { .. }))
+    }),
+    ("batched marks", |history| {
+        let all = history.member_changes.iter();
+        all.filter(|it| it.is_batched && it.outcome.is_acknowledged())
+            .count()
     }),
     ("changes in a private channel", |history| {
         member_changes(history, |_, visibility| visibility == Visibility::Private)
@@ -57,6 +64,36 @@ const COUNTERS: [(&str, Counter); 16] = [
     }),
     ("stream reads", |history| {
         history.streams.iter().map(|it| it.reads.len()).sum()
+    }),
+    ("refusals for size", |history| {
+        let all = history.quota_writes.iter();
+        all.filter(|it| it.outcome.is_full()).count()
+    }),
+    ("refusals for the rate", |history| {
+        let all = history.quota_writes.iter();
+        all.filter(|it| {
+            matches!(
+                it.outcome,
+                Outcome::Rejected(QuotaExceeded::WriteRate { .. })
+            )
+        })
+        .count()
+    }),
+    ("retries after a refusal for size", |history| {
+        // A client's retry directly follows its new post.
+        let pairs = history.quota_writes.windows(2);
+        pairs
+            .filter(|it| {
+                it[0].outcome.is_full()
+                    && it[1].outcome.is_acknowledged()
+                    && matches!(it[1].action, QuotaAction::Post(_))
+            })
+            .count()
+    }),
+    ("deletions in a full server", |history| {
+        let all = history.quota_writes.iter();
+        all.filter(|it| it.outcome.is_acknowledged() && matches!(it.action, QuotaAction::Delete(_)))
+            .count()
     }),
     ("full backups", |history| {
         history.backups.iter().filter(|it| it.is_full).count()

@@ -1,5 +1,6 @@
 //! Proves that the checks can fail: each falsification of a correct run's history must be reported.
 
+use accord_raft::QuotaExceeded;
 use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
 use accord_raft::machine::channel::ChangeRejection;
@@ -7,6 +8,7 @@ use accord_raft::machine::channel::StateRejection;
 use accord_raft::machine::channel::StateSnapshot;
 use accord_raft::machine::channel::TransactRejection;
 use accord_raft::machine::channel::Transacted;
+use accord_raft::machine::directory::members::Change;
 
 use super::STAGE_MS_MAX;
 use super::check;
@@ -15,6 +17,8 @@ use super::history::ChannelContents;
 use super::history::Contents;
 use super::history::History;
 use super::history::Outcome;
+use super::history::QuotaAction;
+use super::history::QuotaWrite;
 use super::history::Stream;
 use super::history::TransactionRequest;
 use crate::run::storm_shape;
@@ -25,6 +29,7 @@ use crate::world::World;
 type Falsification = (&'static str, fn(&mut History));
 
 const UNUSED_POS: Pos = Pos::of(u64::MAX);
+const FULL: Outcome<u64, QuotaExceeded> = Outcome::Rejected(QuotaExceeded::StoredBytes(0));
 const EXERCISED: &str = "the run has used every feature";
 
 const STATE: &[Falsification] = &[
@@ -72,6 +77,15 @@ const MEMBERS: &[Falsification] = &[
     ("no order of the changes", |history| {
         history.final_reads[0].user_lists[0].channels[0].1 += 1;
     }),
+    ("no order of the changes", |history| {
+        let mut changes = history.member_changes.iter_mut();
+        let mark = changes
+            .find(|it| it.is_batched && it.outcome.is_acknowledged())
+            .expect(EXERCISED);
+        // No list shows this mark, although its user never leaves the direct conversation.
+        (mark.user, mark.channel) = ("u0".to_owned(), 2);
+        mark.change = Change::Read { seq: u64::MAX };
+    }),
     ("from the restore of backup", |history| {
         // The members of the direct conversation never change.
         newest_restore(history).member_lists[2].clear();
@@ -106,6 +120,51 @@ const STREAMS: &[Falsification] = &[
     }),
 ];
 
+const QUOTAS: &[Falsification] = &[
+    ("has lost QuotaWrite", |history| {
+        history.final_reads[0].quota.messages.pop_first();
+    }),
+    ("has lost QuotaWrite", |history| {
+        newest_restore(history).quota.messages.clear();
+    }),
+    ("has lost QuotaWrite", |history| {
+        let messages = history.final_reads[0].quota.messages.values_mut();
+        messages.for_each(|it| it.details = None);
+    }),
+    ("has a refused or repeated write", |history| {
+        let writes = history.quota_writes.iter_mut();
+        writes.for_each(|it| it.outcome = FULL);
+    }),
+    ("has a refused or repeated write", |history| {
+        let messages = &mut history.final_reads[0].quota.messages;
+        let first = messages.values().next().expect(EXERCISED).clone();
+        messages.insert((0, u64::MAX), first);
+    }),
+    ("refused a write that adds nothing", |history| {
+        refuse_repeat(history, |action| matches!(action, QuotaAction::Post(_)));
+    }),
+    ("refused a write that adds nothing", |history| {
+        refuse_repeat(history, |action| matches!(action, QuotaAction::Delete(_)));
+    }),
+    ("reports the usage", |history| {
+        let usage = history.final_reads[0].quota.usage.as_mut();
+        usage.expect(EXERCISED).stored_bytes += 1;
+    }),
+    ("reports the usage", |history| {
+        newest_restore(history).quota.usage = None;
+    }),
+    ("has another quota", |history| {
+        newest_restore(history).quota.quota.stored_bytes = None;
+    }),
+    ("does not follow the quota", |history| {
+        let probe = history.quota_probes.iter_mut().find(|it| it.is_full);
+        probe.expect(EXERCISED).outcome = Outcome::Acknowledged(1);
+    }),
+    ("does not follow the quota", |history| {
+        history.quota_probes.last_mut().expect(EXERCISED).outcome = FULL;
+    }),
+];
+
 const MESSAGES: &[Falsification] = &[
     ("lacks the acknowledged message", |history| {
         restored_channel(history).head = 0;
@@ -131,7 +190,7 @@ const MESSAGES: &[Falsification] = &[
 fn every_falsified_history_is_caught() -> Result<(), String> {
     let history = history_without_faults()?;
     check::all(&history)?;
-    for (expected, falsify) in [STATE, MEMBERS, STREAMS, MESSAGES].concat() {
+    for (expected, falsify) in [STATE, MEMBERS, STREAMS, QUOTAS, MESSAGES].concat() {
         let mut falsified = history.clone();
         falsify(&mut falsified);
         let result = check::all(&falsified);
@@ -179,6 +238,19 @@ fn ended_stream(history: &mut History) -> &mut Stream {
 
 fn is_reused(append: &AppendRequest) -> bool {
     append.outcome == Outcome::Rejected(ChangeRejection::IndexReused)
+}
+
+/// Adds a late repeat of an acknowledged write, which the full server refuses.
+fn refuse_repeat(history: &mut History, is_wanted: fn(&QuotaAction) -> bool) {
+    let mut writes = history.quota_writes.iter();
+    let found = writes.find(|it| it.outcome.is_acknowledged() && is_wanted(&it.action));
+    let original = found.expect(EXERCISED).clone();
+    let span = history.begin();
+    history.quota_writes.push(QuotaWrite {
+        span,
+        outcome: FULL,
+        ..original
+    });
 }
 
 fn newest_restore(history: &mut History) -> &mut Contents {

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use accord_raft::Consistency;
+use accord_raft::Draft;
 use accord_raft::ExecuteError;
+use accord_raft::NodeId;
+use accord_raft::QuotaExceeded;
+use accord_raft::ServerUsage;
 use accord_raft::WriteError;
 use accord_raft::machine::Message;
 use accord_raft::machine::Text;
@@ -16,9 +20,13 @@ use accord_raft::machine::channel::Transaction;
 use accord_raft::machine::directory::RuleRejection;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::machine::directory::members::Relation;
+use accord_raft::machine::directory::quotas::Quota;
 
 use super::CHANNELS;
 use super::backups::Backup;
+
+/// The bytes that the manual adds to each message's text and author.
+const MESSAGE_OVERHEAD_BYTES: usize = 32;
 
 #[derive(Clone, Default)]
 pub(super) struct History {
@@ -31,6 +39,8 @@ pub(super) struct History {
     pub member_lists: Vec<MemberList>,
     pub ban_probes: Vec<BanProbe>,
     pub streams: Vec<Stream>,
+    pub quota_writes: Vec<QuotaWrite>,
+    pub quota_probes: Vec<QuotaProbe>,
     pub backups: Vec<Rc<Backup>>,
     /// The data of each node at the end of the run.
     pub final_reads: Vec<Contents>,
@@ -83,6 +93,8 @@ pub(super) struct MemberChange {
     pub user: String,
     pub channel: usize,
     pub change: Change,
+    /// Whether the change is a mark that shared its command with others.
+    pub is_batched: bool,
     pub span: Span,
     pub outcome: Outcome<(), RuleRejection>,
 }
@@ -132,6 +144,33 @@ pub(super) struct AppendRequest {
     pub outcome: Outcome<(), ChangeRejection>,
 }
 
+/// One attempt at a write in the server with a quota. An acknowledgement has the message's `seq`.
+#[derive(Clone, Debug)]
+pub(super) struct QuotaWrite {
+    /// The index among that server's channels.
+    pub channel: usize,
+    pub action: QuotaAction,
+    pub span: Span,
+    pub outcome: Outcome<u64, QuotaExceeded>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum QuotaAction {
+    /// All attempts at one post have the same id and key.
+    Post(Draft),
+    Delete(u64),
+}
+
+/// The last outcome of a node's new posts, after the quiet server got another size quota.
+#[derive(Clone, Debug)]
+#[expect(dead_code, reason = "a violation prints all fields")]
+pub(super) struct QuotaProbe {
+    pub node: NodeId,
+    pub limit: Option<u64>,
+    pub is_full: bool,
+    pub outcome: Outcome<u64, QuotaExceeded>,
+}
+
 /// All data that one node serves.
 #[derive(Clone)]
 pub(super) struct Contents {
@@ -142,6 +181,16 @@ pub(super) struct Contents {
     pub user_lists: Vec<UserList>,
     pub member_lists: Vec<Vec<String>>,
     pub ban_probes: Vec<BanProbe>,
+    pub quota: QuotaContents,
+}
+
+#[derive(Clone)]
+pub(super) struct QuotaContents {
+    pub quota: Quota,
+    pub usage: Option<ServerUsage>,
+    pub channels: u64,
+    /// By channel and `seq`.
+    pub messages: BTreeMap<(usize, u64), Message>,
 }
 
 #[derive(Clone)]
@@ -190,6 +239,28 @@ impl BanProbe {
     }
 }
 
+impl QuotaProbe {
+    pub fn agrees(&self) -> bool {
+        match self.is_full {
+            true => self.outcome.is_full(),
+            false => self.outcome.is_acknowledged(),
+        }
+    }
+}
+
+impl QuotaContents {
+    /// Computes the usage of the messages, as the manual defines it.
+    pub fn content(&self) -> ServerUsage {
+        let kept = || self.messages.values().filter(|it| !is_deleted(it));
+        let bytes = |it: &Message| it.username.len() + it.body.len() + MESSAGE_OVERHEAD_BYTES;
+        ServerUsage {
+            stored_bytes: kept().map(bytes).sum::<usize>() as u64,
+            channels: self.channels,
+            messages: kept().count() as u64,
+        }
+    }
+}
+
 impl Span {
     pub fn precedes(self, other: Span) -> bool {
         self.ended.is_some_and(|ended| ended < other.began)
@@ -213,4 +284,14 @@ impl<T, R> Outcome<T, R> {
     pub fn may_have_written(&self) -> bool {
         matches!(self, Outcome::Unknown | Outcome::Acknowledged(_))
     }
+}
+
+impl Outcome<u64, QuotaExceeded> {
+    pub fn is_full(&self) -> bool {
+        matches!(self, Outcome::Rejected(QuotaExceeded::StoredBytes(_)))
+    }
+}
+
+pub(super) fn is_deleted(message: &Message) -> bool {
+    message.details.as_ref().is_some_and(|it| it.is_deleted)
 }

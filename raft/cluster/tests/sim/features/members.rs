@@ -7,6 +7,7 @@ use accord_raft::Node;
 use accord_raft::RuleError;
 use accord_raft::UpgradeError;
 use accord_raft::machine::channel::PostRejection;
+use accord_raft::machine::directory::MarkRead;
 use accord_raft::machine::directory::RuleRejection;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::machine::directory::members::ChannelIds;
@@ -16,6 +17,7 @@ use accord_raft::machine::directory::rules::Scope;
 use accord_raft::names::Username;
 use accord_storage::sim::random;
 
+use super::CHANNELS;
 use super::channels;
 use super::channels::USERS;
 use super::history::BanProbe;
@@ -30,22 +32,26 @@ use crate::world::Common;
 
 /// More than the channels of a user, and the members of a channel.
 const LISTED_MAX: usize = 100;
+/// Few, because each mark with an unknown outcome multiplies the orders that the check must try.
+const BATCHED_MARKS: usize = 3;
 
-/// Changes one relation twice, and then lists the user's channels and the channel's members.
+/// Changes one relation twice, often marks it among others, and then lists the user's channels and the channel's members.
 pub(super) async fn change_and_list(common: &Common, node: &Node, channel: usize) {
-    let user = USERS[clients::below(USERS.len())];
+    let user = random_user();
     for _ in 0..2 {
         let head = channels::acknowledged_head(common, channel);
         let change = match random() % 10 {
             0..3 => Change::Join { head },
             3..5 => Change::Leave { head },
             5 if may_ban(common) => Change::Ban(random().is_multiple_of(3)),
-            // Many of these are below the current mark.
             _ => Change::Read {
-                seq: head.saturating_sub(random() % 30),
+                seq: random_mark(head),
             },
         };
         write(common, node, user, channel, change).await;
+    }
+    if random().is_multiple_of(2) {
+        mark_many(common, node, user, channel).await;
     }
     list(common, node, user, channel).await;
 }
@@ -149,28 +155,53 @@ async fn list(common: &Common, node: &Node, user: &str, channel: usize) -> Optio
 
 /// Sends and records a change. Returns whether it was acknowledged.
 async fn write(common: &Common, node: &Node, user: &str, channel: usize, change: Change) -> bool {
-    let (index, span) = {
+    let name = username(user);
+    let sending = submit(node, &name, ids(common, channel), change);
+    record(common, &[(user, channel, change)], sending).await
+}
+
+/// Sends marks of several users and channels in one command, as a node does for its sockets.
+async fn mark_many(common: &Common, node: &Node, user: &str, channel: usize) {
+    let others = (1..BATCHED_MARKS).map(|_| (random_user(), clients::below(CHANNELS)));
+    let (mut marks, mut changes) = (MarkRead::default(), Vec::new());
+    for (user, channel) in others.chain([(user, channel)]) {
+        let seq = random_mark(channels::acknowledged_head(common, channel));
+        marks.push(ids(common, channel), user, seq);
+        changes.push((user, channel, Change::Read { seq }));
+    }
+    let sending = async { Outcome::of(node.mark_read(&marks).await.map_err(Into::into)) };
+    record(common, &changes, sending).await;
+}
+
+/// Runs one request, and records it for each user and channel that it changes. Returns whether it was acknowledged.
+async fn record(
+    common: &Common,
+    changes: &[(&str, usize, Change)],
+    sending: impl Future<Output = Outcome<(), RuleRejection>>,
+) -> bool {
+    let (first, span) = {
         let history = &mut common.features.history.borrow_mut();
-        let span = history.begin();
-        history.member_changes.push(MemberChange {
-            user: user.to_owned(),
-            channel,
-            change,
-            span,
-            outcome: Outcome::Unknown,
-        });
-        (history.member_changes.len() - 1, span)
+        let (first, span) = (history.member_changes.len(), history.begin());
+        for &(user, channel, change) in changes {
+            history.member_changes.push(MemberChange {
+                user: user.to_owned(),
+                channel,
+                change,
+                is_batched: changes.len() > 1,
+                span,
+                outcome: Outcome::Unknown,
+            });
+        }
+        (first, span)
     };
-    let outcome = submit(node, &username(user), ids(common, channel), change).await;
-    note(
-        common,
-        format_args!("member {user} {channel} {change:?} {outcome:?}"),
-    );
+    let outcome = sending.await;
+    note(common, format_args!("members {changes:?} {outcome:?}"));
     let history = &mut common.features.history.borrow_mut();
     let span = history.end_write(span, &outcome);
-    let request = &mut history.member_changes[index];
-    (request.span, request.outcome) = (span, outcome);
-    request.outcome.is_acknowledged()
+    for request in &mut history.member_changes[first..][..changes.len()] {
+        (request.span, request.outcome) = (span, outcome.clone());
+    }
+    outcome.is_acknowledged()
 }
 
 async fn submit(
@@ -196,4 +227,13 @@ async fn submit(
 fn ids(common: &Common, channel: usize) -> ChannelIds {
     let channel = channels::get(common, channel);
     (channel.server, channel.id)
+}
+
+fn random_user<'a>() -> &'a str {
+    USERS[clients::below(USERS.len())]
+}
+
+/// Returns a mark that is often below the current one.
+fn random_mark(head: u64) -> u64 {
+    head.saturating_sub(random() % 30)
 }

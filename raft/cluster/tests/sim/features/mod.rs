@@ -1,4 +1,4 @@
-//! Channel state, members, bans, socket appends and backups, in the runs with random faults.
+//! Channel state, members, bans, socket appends, quotas and backups, in the runs with random faults.
 //!
 //! The clients only record their requests and results in a [`History`]. At the end of a run, every node reads all
 //! data, some backups are restored into new clusters that do the same, and [`check`] judges the whole history.
@@ -11,6 +11,7 @@ mod coverage;
 mod falsified;
 mod history;
 mod members;
+mod quota;
 mod restore;
 mod state;
 mod streams;
@@ -49,6 +50,7 @@ pub struct Features {
     /// The node that holds the lock continues the backup. Its crash releases the lock.
     backups: tokio::sync::Mutex<backups::Progress>,
     stage: Cell<Stage>,
+    trial: Cell<Option<quota::Trial>>,
     /// A client holds a clone during each burst, so the count is right after a crash too.
     bursts: Rc<()>,
 }
@@ -66,6 +68,7 @@ enum Stage {
 
 pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
     tokio::task::spawn_local(send_bursts(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(quota::send_bursts(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(backups::run(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(read_finally(Rc::clone(common), node.clone()));
 }
@@ -117,17 +120,14 @@ fn complete_history(world: &mut World) -> Result<History, String> {
     world.until("all nodes have read all data", STAGE_MS_MAX, |_| {
         features.history.borrow().final_reads.len() == nodes.len()
     })?;
+    quota::run_trials(world)?;
     restore::run(world, &backups)?;
     Ok(features.history.take())
 }
 
 async fn send_bursts(common: Rc<Common>, node: Node) {
     loop {
-        let pause_ms_max = match common.features.stage.get() {
-            Stage::Faults | Stage::Healed => PAUSE_MS_MAX.max(common.shape.think_ms_max),
-            Stage::Exercise | Stage::FinalRead => PAUSE_MS_MAX,
-        };
-        pause(1 + random() % pause_ms_max).await;
+        pause_between_bursts(&common).await;
         if !is_active(&common, &node) {
             continue;
         }
@@ -139,6 +139,14 @@ async fn send_bursts(common: Rc<Common>, node: Node) {
             _ => streams::write(&common, &node, channel).await,
         }
     }
+}
+
+async fn pause_between_bursts(common: &Common) {
+    let pause_ms_max = match common.features.stage.get() {
+        Stage::Faults | Stage::Healed => PAUSE_MS_MAX.max(common.shape.think_ms_max),
+        Stage::Exercise | Stage::FinalRead => PAUSE_MS_MAX,
+    };
+    pause(1 + random() % pause_ms_max).await;
 }
 
 async fn read_finally(common: Rc<Common>, node: Node) {
@@ -153,8 +161,9 @@ async fn read_finally(common: Rc<Common>, node: Node) {
         }
         pause(BAN_COPY_MS_MAX / 10).await;
     };
-    let history = &mut common.features.history.borrow_mut();
-    history.final_reads.push(contents);
+    let history = &common.features.history;
+    history.borrow_mut().final_reads.push(contents);
+    quota::follow_trials(&common, &node).await;
 }
 
 /// Returns whether the node's clients may begin a request.

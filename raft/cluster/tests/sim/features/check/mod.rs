@@ -3,6 +3,7 @@
 mod bans;
 mod members;
 mod messages;
+mod quota;
 mod state;
 mod streams;
 
@@ -14,5 +15,6 @@ pub(super) fn all(history: &History) -> Result<(), String> {
     members::check(history)?;
     bans::check(history)?;
     streams::check(history)?;
+    quota::check(history)?;
     messages::check(history)
 }
