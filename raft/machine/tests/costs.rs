@@ -79,11 +79,11 @@ const KEYED_POSTS: u64 = 32_768;
 /// The expected counts for those posts in batches of 64, with the three rows that any batch writes. Single keys would
 /// need two reads, two puts and two deletes for each post.
 const EXPECTED_KEYED: KeyedCosts = KeyedCosts {
-    reads: 3_105,
+    reads: 1_058,
     puts: 5_632,
     deletes: 2_080,
     written_bytes: 5_307_386,
-    allocations: 58_678,
+    allocations: 24_371,
 };
 
 /// The limits on the state rows and the cache of a channel with a full window.

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::hint::black_box;
 use std::ops::{Bound, RangeInclusive};
 
 use accord_types::{Order, Table};
@@ -45,8 +46,8 @@ const CACHED_MS_MAX: u64 = 10_000;
 pub(super) struct Index {
     /// The sorted entries of the newest span, or `None` until a command needs them.
     newest: Option<Vec<u64>>,
-    /// Bucket rows by generation and bucket. A row that does not exist has no entries here.
-    cache: BTreeMap<(u64, u8), Vec<u8>>,
+    /// Bucket rows by bucket and generation. A row that does not exist has no entries here.
+    cache: BTreeMap<(u8, u64), Vec<u8>>,
     /// The channel's clock at the last merge.
     merged_ms: Option<u64>,
 }
@@ -79,8 +80,19 @@ impl Index {
             return Ok(None);
         }
         let bucket = bucket_of(lowest);
-        for generation in (generation_of(first)..=generation_of(merged_end - 1)).rev() {
-            let entries = entries_of(self.bucket(view, generation, bucket)?);
+        let (oldest, newest) = (generation_of(first), generation_of(merged_end - 1));
+        let wanted = (bucket, oldest)..=(bucket, newest);
+        // These loads do not depend on each other, so the processor waits for memory once for all generations.
+        let touch = |row: &Vec<u8>| black_box(row[expected(lowest, row.len())]);
+        let cached = self.cache.range(wanted.clone()).fold(0, |count, (_, row)| {
+            touch(row);
+            count + 1
+        });
+        if cached <= newest - oldest {
+            (oldest..=newest).try_for_each(|it| self.bucket(view, it, bucket).map(drop))?;
+        }
+        for (&(_, generation), row) in self.cache.range(wanted).rev() {
+            let entries = entries_of(row);
             let rest = &entries[count_below(entries, lowest)..];
             let mut rest = rest.iter().map(|stored| decode_entry(bucket, *stored));
             if let Some(found) = check_all(generation, &mut rest) {
@@ -135,7 +147,7 @@ impl Index {
         for (key, _) in overlay.scan(Table::State, from, to, Order::Ascending, usize::MAX)? {
             overlay.delete(Table::State, key);
         }
-        self.cache.retain(|(cached, _), _| *cached != generation);
+        self.cache.retain(|(_, cached), _| *cached != generation);
         Ok(())
     }
 
@@ -177,7 +189,7 @@ impl Index {
         generation: u64,
         bucket: u8,
     ) -> Result<&mut Vec<u8>, MachineError> {
-        match self.cache.entry((generation, bucket)) {
+        match self.cache.entry((bucket, generation)) {
             Entry::Occupied(cached) => Ok(cached.into_mut()),
             Entry::Vacant(vacant) => {
                 let row = view.get(Table::State, &keys::key_bucket(generation, bucket))?;
@@ -246,6 +258,12 @@ fn decode_entry(bucket: u8, [a, b, c, d, e, f]: [u8; ENTRY_BYTES]) -> u64 {
     u64::from_be_bytes([0, bucket, a, b, c, d, e, f])
 }
 
+/// Returns the position of an entry among `count` evenly spread ones of its bucket. It is below a positive `count`.
+fn expected(entry: u64, count: usize) -> usize {
+    let position = (u128::from(entry % (1 << ENTRY_BITS)) * count as u128) >> ENTRY_BITS;
+    usize::try_from(position).expect("the position is at most `count`")
+}
+
 /// Returns the number of stored entries below `entry`, which belongs to their bucket.
 ///
 /// A busy channel's buckets do not fit into the processor's cache, so a binary search would wait for memory at most of
@@ -255,12 +273,8 @@ fn count_below(stored: &[[u8; ENTRY_BYTES]], entry: u64) -> usize {
         return 0;
     };
     let is_below = |other: &[u8; ENTRY_BYTES]| decode_entry(0, *other) < wanted;
-    let expected = |value: u64| {
-        let position = (u128::from(value) * stored.len() as u128) >> ENTRY_BITS;
-        usize::try_from(position).unwrap_or(last)
-    };
-    let first = expected(wanted);
-    let second = (2 * first).saturating_sub(expected(decode_entry(0, stored[first])));
+    let first = expected(wanted, stored.len());
+    let second = (2 * first).saturating_sub(expected(decode_entry(0, stored[first]), stored.len()));
     let near = second.min(last).saturating_sub(NEAR_ENTRIES)..last.min(second + NEAR_ENTRIES);
     // A client can choose keys whose hashes are not uniform.
     let range = match (is_below(&stored[near.start]), is_below(&stored[near.end])) {

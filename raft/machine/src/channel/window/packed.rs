@@ -142,10 +142,12 @@ impl PackedKeys {
         head: &Head,
         messages: u64,
     ) -> Result<(), MachineError> {
-        for _ in 0..DELETED_BLOCKS_MIN + messages / BLOCK_MESSAGES {
+        for left in (0..DELETED_BLOCKS_MIN + messages / BLOCK_MESSAGES).rev() {
             match self.range {
                 Some(range) if !is_live(head, range.end_of_first_block(), range.oldest.1) => {
-                    let oldest = self.expire_first_block(overlay, head, range)?;
+                    // A gap between blocks must not use up the budget for a backlog.
+                    let may_guess = left >= DELETED_BLOCKS_MIN;
+                    let oldest = self.expire_first_block(overlay, head, range, may_guess)?;
                     self.range = oldest.map(|oldest| KeyRange { oldest, ..range });
                 }
                 _ => break,
@@ -178,11 +180,14 @@ impl PackedKeys {
     }
 
     /// Deletes the expired keys of the first block. Returns the `seq` and timestamp of the oldest remaining key.
+    ///
+    /// With `may_guess`, the result may name a displaced block that was not read, and may not exist.
     fn expire_first_block(
         &mut self,
         overlay: &mut Overlay<'_>,
         head: &Head,
         range: KeyRange,
+        may_guess: bool,
     ) -> Result<Option<(u64, u64)>, MachineError> {
         let number = range.first_block();
         let mut rest = None;
@@ -200,8 +205,16 @@ impl PackedKeys {
             return Ok(oldest);
         }
         overlay.delete(Table::State, keys::key_block(number).to_vec());
+        let (generation, next_seq) = (generation_of(number), (number + 1) * BLOCK_MESSAGES);
+        // A read of an old block goes to the disk. A busy channel needs one per batch, not one per block.
+        if may_guess
+            && number < range.last_block()
+            && generation_of(number + 1) == generation
+            && !is_live(head, next_seq + BLOCK_MESSAGES - 1, head.clock_ms)
+        {
+            return Ok(Some((next_seq, range.oldest.1)));
+        }
         let next = block_after(overlay, number, range.last_block())?;
-        let generation = generation_of(number);
         if next.as_ref().map(|next| generation_of(next.number)) != Some(generation) {
             self.index.delete_generation(overlay, generation)?;
         }
