@@ -2,6 +2,7 @@
 //! chunks, from a consistent view of its store; the follower stages them and openraft has them
 //! switched in atomically.
 
+use accord_machine::DIRECTORY;
 use std::io;
 
 use accord_storage as storage;
@@ -76,7 +77,11 @@ pub async fn send_snapshot(
     let mut number = 0;
     loop {
         // Read only when the peer and the link have room, or each of many transfers would keep a chunk in memory.
-        let unanswered = peer.acquire_snapshot_permit().await;
+        // The directory does not queue, because a node serves nothing without it.
+        let unanswered = match group == DIRECTORY.0 {
+            true => None,
+            false => Some(peer.acquire_snapshot_permit().await),
+        };
         let turn = peer.acquire_bulk_permit().await;
         let Some((chunk, rest)) = read_chunk(chunks).await? else {
             break;
