@@ -203,4 +203,10 @@ impl Access {
         }
         rates.open_connection(LimitKey::at(peer)).map(Some)
     }
+
+    /// Whether an address has a socket or an event stream on this node. Only rate limits keep track of that.
+    pub fn has_stream_from(&self, address: IpAddr) -> bool {
+        let rates = self.rates.as_ref();
+        rates.is_some_and(|rates| rates.has_stream(&LimitKey::at(address)))
+    }
 }

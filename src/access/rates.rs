@@ -160,6 +160,10 @@ impl Rates {
         self.open(&self.streams, limit_key)
     }
 
+    pub fn has_stream(&self, limit_key: &LimitKey) -> bool {
+        lock(&self.streams).contains_key(limit_key)
+    }
+
     /// Counts a plain HTTP connection or request. If the limit is reached, returns it as the error.
     pub fn open_connection(&self, limit_key: LimitKey) -> Result<ConnectionGuard, u32> {
         self.open(&self.connections, limit_key)

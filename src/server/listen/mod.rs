@@ -141,9 +141,14 @@ async fn handshake(
     let Some(port) = &app.tls.clients else {
         return Some(Stream::Plain(tcp));
     };
-    let share =
-        Share::of_server(None).with_user(LimitKey::at(tcp.peer_addr().ok()?.ip().to_canonical()));
+    let address = tcp.peer_addr().ok()?.ip().to_canonical();
     let handshake = async {
+        // A turn paces nothing if it ends before the client's first message has arrived.
+        tcp.readable().await?;
+        // The server is not known yet. Connected users count as one more, so that a crowd of newcomers does not delay
+        // their requests.
+        let server = app.access.has_stream_from(address).then_some(&[0; 16]);
+        let share = Share::of_server(server).with_user(LimitKey::at(address));
         drop(app.pools.reads.turn(share).await);
         match port.accept(tcp).await? {
             Stream::Plain(mut tcp) => {
