@@ -70,14 +70,17 @@ impl Heartbeats {
     /// Runs until the future is dropped.
     pub async fn run(&self, is_ready: impl Fn() -> bool) {
         let (heartbeat, mut due) = (encode_frames(&[frames::pong()]), Instant::now());
-        for slice in self.slices.iter().cycle() {
+        loop {
             while self.slices.iter().all(|slice| lock(slice).is_empty()) {
                 self.has_listeners.notified().await;
             }
-            // Missed steps are not repeated, because two reports in quick succession would end connections.
-            due = Instant::now().max(due + STEP);
-            tokio::time::sleep_until(due).await;
-            visit(slice, &heartbeat, is_ready()).await;
+            let is_ready = is_ready();
+            for slice in &self.slices {
+                // Missed steps are not repeated, because two reports in quick succession would end connections.
+                due = Instant::now().max(due + STEP);
+                tokio::time::sleep_until(due).await;
+                visit(slice, &heartbeat, is_ready).await;
+            }
         }
     }
 }

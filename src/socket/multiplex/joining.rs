@@ -4,6 +4,7 @@
 //! a write. A join may wait for a leader, and other sockets may wait for the tail that it attaches. It must therefore
 //! make progress even while its session is blocked on a slow client.
 
+use super::CHANNELS_MAX;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use std::collections::BTreeMap;
@@ -11,9 +12,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::mpsc::UnboundedReceiver;
-use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::mpsc::unbounded_channel;
+use tokio::sync::mpsc;
 
 use accord_raft::Permit;
 use accord_raft::ReadError;
@@ -70,14 +69,14 @@ struct Batches {
     /// The joins that have no task yet, each with its slot among the node's joined channels.
     queued: Vec<(Join, Permit)>,
     tasks: JoinSet<()>,
-    /// The socket's limit of channels bounds these.
-    sender: UnboundedSender<Box<FinishedJoin>>,
-    finished: UnboundedReceiver<Box<FinishedJoin>>,
+    /// It has room for all of a socket's channels, so no task waits for its session.
+    sender: mpsc::Sender<Box<FinishedJoin>>,
+    finished: mpsc::Receiver<Box<FinishedJoin>>,
 }
 
 impl Default for Batches {
     fn default() -> Batches {
-        let (sender, finished) = unbounded_channel();
+        let (sender, finished) = mpsc::channel(CHANNELS_MAX);
         Batches {
             queued: Vec::new(),
             tasks: JoinSet::new(),
@@ -179,13 +178,15 @@ impl Joining {
                     let late = || Problem::of_read(ReadError::NoLeader, Subject::Channel);
                     let outcome = outcome.unwrap_or_else(|_| Err(Failure::Other(late())));
                     // The receiver goes only together with this task.
-                    let _ = finished.send(Box::new(FinishedJoin {
-                        join,
-                        outcome,
-                        slot,
-                    }));
+                    let _ = finished
+                        .send(Box::new(FinishedJoin {
+                            join,
+                            outcome,
+                            slot,
+                        }))
+                        .await;
                 };
-                run_batch(turn, batch.into_iter().map(|join| run(join)).collect()).await;
+                run_batch(turn, batch.into_iter().map(run).collect()).await;
             });
         }
     }

@@ -192,7 +192,7 @@ fn a_full_server_accepts_only_edits_that_shrink_a_message_with_or_without_a_repl
         let apis = cluster.apis(&[1, 2]);
         let channel = apis[0].new_channel().await.unwrap();
         let server = server_path(&channel);
-        let post = json!({"username": "ann", "message": "0123456789", "data": [1, 2]});
+        let post = json!({"username": "ann", "message": "0123456789", "data": {"a": 1}});
         for key in ["a", "b"] {
             let posted = write(&apis[0], &channel, "POST messages", &post, key).await;
             assert_eq!(posted.status, 201);
@@ -203,7 +203,7 @@ fn a_full_server_accepts_only_edits_that_shrink_a_message_with_or_without_a_repl
             let edits = [
                 (json!({"message": "0123456789a"}), 413),
                 (json!({"message": "abcdefghij"}), 413),
-                (json!({"message": "0", "data": [1, 2, 3]}), 413),
+                (json!({"message": "0", "data": {"a": 123}}), 413),
                 (json!({"message": "01234"}), 200),
                 (json!({"message": "012345"}), 413),
                 (json!({"data": null}), 200),

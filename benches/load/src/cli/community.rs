@@ -47,7 +47,7 @@ pub struct Community {
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Pause before each measured period, in seconds
-    #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u64).range(0..=600))]
+    #[arg(long, default_value_t = 45, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     /// Seed of the users' actions
     #[arg(long, default_value_t = 1)]

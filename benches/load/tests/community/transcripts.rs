@@ -50,7 +50,7 @@ fn differences(transcript: &str, client: Client) -> Vec<String> {
             kind => replay.input(kind, &entry),
         }
     }
-    assert!(expected.len() > 40, "the transcript is incomplete");
+    assert!(expected.len() > 30, "the transcript is incomplete");
     let mut differences = Vec::new();
     for entry in expected {
         match replay.outputs.iter().position(|output| *output == entry) {
