@@ -12,8 +12,11 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statvfs};
+use rustix::io::Errno;
+use rustix::thread::{Timespec, nanosleep};
 
 use super::WorldError;
 use super::command::{exists, run};
@@ -28,6 +31,12 @@ const UNSYNCED: &str = "unsynced-marker";
 const PROBE: &str = "probe";
 /// The file that fills a disk.
 const FILLER: &str = "filler";
+/// The maximum wait for other users of an unmounted disk. No event reports its release.
+const RELEASE_MAX: Duration = Duration::from_secs(20);
+const RELEASE_POLL: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 10_000_000,
+};
 
 /// What a node's file system holds besides the data directory are our markers.
 #[derive(Debug)]
@@ -115,8 +124,25 @@ impl Disk {
         if *mounted {
             run(&["umount", &self.mount.to_string_lossy()])?;
             *mounted = false;
+            self.wait_until_released()?;
         }
         Ok(())
+    }
+
+    /// Any new mount namespace on the machine, such as that of `ip -n`, has a copy of the mount. While it exists, the
+    /// next mount would get the same file system, even one that has lost its power.
+    fn wait_until_released(&self) -> Result<(), WorldError> {
+        let (deadline, flags) = (Instant::now() + RELEASE_MAX, OFlags::EXCL | OFlags::CLOEXEC);
+        loop {
+            match open(&self.device, flags, Mode::empty()) {
+                Ok(_) => return Ok(()),
+                Err(Errno::BUSY) if Instant::now() < deadline => _ = nanosleep(&RELEASE_POLL),
+                Err(error) => {
+                    let what = "another mount namespace still has a node's disk";
+                    return Err(io_error(what, error.into()));
+                }
+            }
+        }
     }
 
     /// The power fails. The node that uses the disk should be stopped before, so that no process sees it.
@@ -223,6 +249,9 @@ fn io_error(what: &str, source: io::Error) -> WorldError {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Read as _;
+    use std::process::{Command, Stdio};
+
     use super::*;
 
     #[test]
@@ -243,8 +272,15 @@ mod tests {
         for nonce in 0..3 {
             let cut = disk.cut_power(nonce).unwrap();
             assert!(disk.is_dead());
+            let mut other = Command::new("unshare")
+                .args(["--mount", "sh", "-c", "echo && exec sleep 0.2"])
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap();
+            other.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
             disk.unmount().unwrap();
             disk.mount().unwrap();
+            other.wait().unwrap();
             let aftermath = disk.aftermath(&cut);
             assert!(aftermath.is_power_loss(), "{aftermath:?}");
         }
