@@ -233,7 +233,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
         (history.backups, history.restores) = (Some(backups), restores);
     }
     let (history, mut report) = checked(history).await;
-    if !settings.is_unattended && !kinds.contains(&FaultKind::CorruptSst) {
+    if !settings.is_unattended && kinds.iter().all(|it| it.need() != nemesis::Need::Rejoin) {
         report_unprovoked_damage(&world, &mut report);
     }
     let oddities = context.oddities();
