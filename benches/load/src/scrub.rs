@@ -210,7 +210,7 @@ async fn idle(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
     let server = apis[0].create_server("idle").await?.id;
     let create = async |number: usize| {
         let created = apis[number % apis.len()]
-            .create_channel(&server, &number.to_string())
+            .create_channel(&server, &format!("idle-{number}"))
             .await?;
         let channel = ChannelRef {
             server: server.clone(),
