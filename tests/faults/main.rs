@@ -48,6 +48,8 @@ const MEMBERSHIP_RATE: f64 = 30.0;
 const CHANGES_RATE: f64 = 240.0;
 /// For episodes that run only the state workloads. `churn` has its highest rate.
 const STATE_RATE: f64 = 200.0;
+/// For episodes that run only the `workers` workload, which then has its highest rate.
+const WORKERS_RATE: f64 = 240.0;
 /// A bound on one episode with all its waits.
 const EPISODE_WITHIN: Duration = Duration::from_secs(240);
 
@@ -197,6 +199,31 @@ fn a_full_server_on_five_nodes() {
     for name in ["quota_post", "quota_refuse_size"] {
         assert!(operations[name].ok > 0, "{operations:?}");
     }
+}
+
+/// Leases, checkpoints and streamed answers outlive their leaders and replicas, and no lease outlives a restore.
+#[test]
+fn workers_through_failovers_moves_and_restores() {
+    use FaultKind::{Kill, PartitionOne, ReplaceNode};
+    let settings = Settings {
+        backups: true,
+        workloads: vec![Workload::Workers],
+        channels_asked: Some(1),
+        rate: WORKERS_RATE,
+        ..Settings::new(181)
+    };
+    let kinds = [ReplaceNode, Kill, PartitionOne];
+    let episode = survives_as(&settings, &kinds, NetworkKind::Proxy, 10);
+    let operations = &episode.report.figures.operations;
+    for name in [
+        "workers_complete",
+        "workers_claim_with_checkpoint",
+        "workers_refuse_lease",
+    ] {
+        assert!(operations[name].ok > 0, "{operations:?}");
+    }
+    let mut restored = episode.history.restores.iter().flat_map(|it| &it.result);
+    assert!(restored.any(|contents| contents.old_lease.is_some()));
 }
 
 /// A node is cut off for longer than it may serve private channels, while members are removed.

@@ -14,7 +14,7 @@ use accord_jepsen::run::settings::{Nemesis, Settings};
 use accord_jepsen::workload::Workload;
 use accord_jepsen::world::NetworkKind;
 
-use super::{CHANGES_RATE, EPISODE_WITHIN, STATE_RATE, TURN};
+use super::{CHANGES_RATE, EPISODE_WITHIN, STATE_RATE, TURN, WORKERS_RATE};
 
 /// Seeds that are tried until the bug is seen. Whether it can be depends on what clients do in the
 /// moment of a fault, which no seed decides.
@@ -135,6 +135,18 @@ fn planted_lost_updates_are_caught() {
     .is_failed(|_| true);
 }
 
+#[test]
+fn planted_appends_of_stale_leases_are_caught() {
+    Trial {
+        bug: "append_unfenced",
+        kinds: &[],
+        seed: 191,
+        seconds: 4,
+        expected: &[Property::P44],
+    }
+    .is_failed(|_| true);
+}
+
 /// Whether a node that was away is likely to get a snapshot.
 fn snapshots_often(settings: &Settings) -> bool {
     settings.raft().snapshot_after_entries == Some(40)
@@ -189,6 +201,7 @@ impl Trial<'_> {
     fn settings(&self, seed: u64) -> Settings {
         // Only the workloads that the expected properties check.
         let (workloads, rate) = match self.expected[0] {
+            property if property >= Property::P43 => (vec![Workload::Workers], WORKERS_RATE),
             property if property >= Property::P32 => {
                 let kinds = [Kind::Register, Kind::Bank];
                 (kinds.map(Workload::State).to_vec(), STATE_RATE)
@@ -203,6 +216,7 @@ impl Trial<'_> {
                             | Workload::Members
                             | Workload::State(_)
                             | Workload::Quota
+                            | Workload::Workers
                     )
                 });
                 (workloads, 100.0)

@@ -1,8 +1,8 @@
 //! Decides whether a history keeps the promises.
 //!
 //! One file for each property, P1 to P17, `changes/` for P18 to P24, `backups/` for P25 to P27, `members/` for
-//! P28 to P31, `state/` for P32 to P39, and `quota` for P40 to P42. [`Property::statement`] says them in words. `F` is
-//! the final log of a channel, as read from every node after healing.
+//! P28 to P31, `state/` for P32 to P39, `quota` for P40 to P42, and `workers/` for P43 to P47. [`Property::statement`]
+//! says them in words. `F` is the final log of a channel, as read from every node after healing.
 //!
 //! Invariants:
 //! - the checker is a pure function of the history: no clock, no randomness, no I/O, so that a
@@ -38,6 +38,7 @@ mod p17_live;
 mod quota;
 mod report;
 mod state;
+mod workers;
 
 pub use backups::BackupFigures;
 pub use changes::View;
@@ -99,6 +100,7 @@ pub fn check(history: &History) -> Report {
     backups::check(&facts, &state_channels, &mut report);
     members::check(history, &mut report);
     quota::check(history, &mut report);
+    workers::check(history, &mut report);
     report
 }
 

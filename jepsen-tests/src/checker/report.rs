@@ -154,10 +154,15 @@ pub enum Property {
     P40,
     P41,
     P42,
+    P43,
+    P44,
+    P45,
+    P46,
+    P47,
 }
 
 impl Property {
-    pub const ALL: [Property; 42] = [
+    pub const ALL: [Property; 47] = [
         Property::P1,
         Property::P2,
         Property::P3,
@@ -200,6 +205,11 @@ impl Property {
         Property::P40,
         Property::P41,
         Property::P42,
+        Property::P43,
+        Property::P44,
+        Property::P45,
+        Property::P46,
+        Property::P47,
     ];
 
     /// The promise in words.
@@ -265,6 +275,11 @@ impl Property {
             Property::P42 => {
                 "after healing usage equals the content, and all nodes follow the quota"
             }
+            Property::P43 => "a worker's job ends as its requests say, with one answer",
+            Property::P44 => "an answer is one attempt's text, with every acknowledged append",
+            Property::P45 => "only the current lease acts, until its time is up or a restore",
+            Property::P46 => "a claim has the job's last checkpoint, input and command",
+            Property::P47 => "a follower of streamed answers ends with what a fresh read returns",
         }
     }
 }

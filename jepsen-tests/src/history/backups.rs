@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::Nanos;
 use super::changes::{Message, Pos};
 use super::state::State;
+use super::workers::RestoredLease;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
@@ -73,6 +74,9 @@ pub struct Contents {
     pub objects: BTreeMap<String, Value>,
     /// By id.
     pub channels: BTreeMap<String, ChannelContents>,
+    /// Tried only in a restored cluster, after everything else.
+    #[serde(default)]
+    pub old_lease: Option<RestoredLease>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

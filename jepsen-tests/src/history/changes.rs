@@ -281,6 +281,10 @@ pub struct Message {
     pub data: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub thread: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reply_to: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub replies: Replies,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -15,6 +15,7 @@ pub mod recorder;
 #[cfg(test)]
 mod sample;
 pub mod state;
+pub mod workers;
 
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +60,9 @@ pub struct History {
     /// The records of the workloads on channel state.
     #[serde(default)]
     pub state: Vec<state::Entry>,
+    /// The records of the `workers` workload, in order of their end.
+    #[serde(default)]
+    pub workers: Vec<workers::Entry>,
     /// Absent if the run took no backups.
     #[serde(default)]
     pub backups: Option<backups::Backups>,

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
     Action, ChannelIx, Ending, FaultRecord, History, Operation, Outcome, RunClock, Seen, Stream,
-    StreamEnd, StreamEvent, Via, changes, members, quota, state,
+    StreamEnd, StreamEvent, Via, changes, members, quota, state, workers,
 };
 
 /// Why an operation is unknown that has no answer when the run ends.
@@ -39,6 +39,7 @@ struct Record {
     members: Vec<members::Entry>,
     quota: Vec<quota::Entry>,
     state: Vec<state::Entry>,
+    workers: Vec<workers::Entry>,
     processes: u32,
     subscribers: u32,
 }
@@ -200,6 +201,11 @@ impl Recorder {
         self.record().state.push(entry);
     }
 
+    /// Adds a record of the `workers` workload.
+    pub fn worker(&self, entry: workers::Entry) {
+        self.record().workers.push(entry);
+    }
+
     /// How many operations have begun.
     pub fn operations(&self) -> u64 {
         self.record().operations.len() as u64
@@ -222,6 +228,7 @@ impl Recorder {
             members: std::mem::take(&mut record.members),
             quota: std::mem::take(&mut record.quota),
             state: std::mem::take(&mut record.state),
+            workers: std::mem::take(&mut record.workers),
             ..History::default()
         }
     }

@@ -49,6 +49,7 @@ pub fn small() -> History {
         members_snapshot: None,
         quota: Vec::new(),
         state: Vec::new(),
+        workers: Vec::new(),
         backups: None,
         restores: Vec::new(),
         operations: vec![

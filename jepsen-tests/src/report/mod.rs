@@ -94,7 +94,7 @@ pub fn lines(history: &History, report: &Report) -> Vec<String> {
 
 /// One line for each workload that counts its own kinds of operation.
 fn successes(operations: &BTreeMap<String, Counts>) -> impl Iterator<Item = String> {
-    ["changes", "members", "quota", "state"]
+    ["changes", "members", "quota", "state", "workers"]
         .into_iter()
         .filter_map(|workload| {
             let succeeded = operations.iter().filter_map(|(name, counts)| {

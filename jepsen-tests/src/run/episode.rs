@@ -175,6 +175,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     reasons.extend(drained(&mut finishers, "a writer").await);
     // `changes::look` waits until nothing is left to erase, so no transaction may follow it.
     Box::pin(ending::state::finish(&context, &ending, settings.seed)).await;
+    Box::pin(ending::workers::finish(&context, &ending, settings.seed)).await;
     Box::pin(ending::changes::look(&context, &ending, settings.seed)).await;
     Box::pin(ending::state::look(&context, &ending, settings.seed)).await;
     for workload in &settings.workloads {
@@ -191,6 +192,10 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     Box::pin(ending::quota::look(&context, &ending, settings.seed)).await;
     if context.quota.channels().is_empty() && settings.workloads.contains(&Workload::Quota) {
         say("the quota workload did not run: it could not set a quota");
+    }
+    Box::pin(ending::workers::look(&context, &ending, settings.seed)).await;
+    if context.workers.channels().is_empty() && settings.workloads.contains(&Workload::Workers) {
+        say("the workers workload did not run: it could not add an agent");
     }
     let _ = phase.send(Phase::Done);
     reasons.extend(drained(&mut subscribers, "a subscriber").await);

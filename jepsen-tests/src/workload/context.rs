@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{Phase, changes, members, quota, state};
+use super::{Phase, changes, members, quota, state, workers};
 use crate::client::access::Access;
 use crate::client::api::Api;
 use crate::client::http::Http;
@@ -44,6 +44,7 @@ pub struct Context {
     pub members: members::Board,
     pub quota: quota::Board,
     pub state: state::Board,
+    pub workers: workers::Board,
     /// The nodes that clients use, each with the time until which it is avoided.
     nodes: Mutex<Vec<(NodeAddress, Nanos)>>,
     /// The last seq that each subscriber got.
@@ -79,6 +80,7 @@ impl Context {
             members: members::Board::default(),
             quota: quota::Board::default(),
             state: state::Board::default(),
+            workers: workers::Board::default(),
             reached: Mutex::new(BTreeMap::new()),
             oddities: Mutex::new(Oddities::default()),
         }

@@ -25,6 +25,7 @@ pub mod sessions;
 pub mod sockets;
 pub mod state;
 pub mod streams;
+pub mod workers;
 
 use std::fmt;
 use std::str::FromStr;
@@ -98,10 +99,12 @@ pub enum Workload {
     State(Kind),
     /// Posts and deletions in a server that is at its quota.
     Quota,
+    /// Workers that claim, stream, wait, stall and fail, and the users whose jobs they run.
+    Workers,
 }
 
 impl Workload {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -119,9 +122,10 @@ impl Workload {
         Self::State(Kind::Churn),
         Self::State(Kind::Tally),
         Self::Quota,
+        Self::Workers,
     ];
     /// Those of an episode for which none are named.
-    pub const USUAL: [Self; 15] = [
+    pub const USUAL: [Self; 16] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -137,6 +141,7 @@ impl Workload {
         Self::State(Kind::Bank),
         Self::State(Kind::Churn),
         Self::Quota,
+        Self::Workers,
     ];
 
     pub fn name(self) -> &'static str {
@@ -154,6 +159,7 @@ impl Workload {
             Self::Members => "members",
             Self::State(kind) => kind.name(),
             Self::Quota => "quota",
+            Self::Workers => "workers",
         }
     }
 
@@ -168,7 +174,7 @@ impl Workload {
             Self::Conditional | Self::Listing => 2,
             Self::Commands => commands::CLIENTS,
             // These start several kinds of client.
-            Self::Changes | Self::Members | Self::State(_) | Self::Quota => 1,
+            Self::Changes | Self::Members | Self::State(_) | Self::Quota | Self::Workers => 1,
         }
     }
 
@@ -187,7 +193,8 @@ impl Workload {
             | Self::Changes
             | Self::Members
             | Self::State(_)
-            | Self::Quota => 0.0,
+            | Self::Quota
+            | Self::Workers => 0.0,
         }
     }
 }
@@ -266,6 +273,10 @@ pub fn start(context: &Arc<Context>, workloads: &[Workload], rate: f64, seed: u6
                 }
                 Workload::Quota => {
                     quota::start(client, &mut clients);
+                    continue;
+                }
+                Workload::Workers => {
+                    workers::start(client, rate, &mut clients);
                     continue;
                 }
                 Workload::State(kind) => {

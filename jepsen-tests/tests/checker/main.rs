@@ -12,3 +12,4 @@ mod random;
 mod simulated;
 mod sketch;
 mod state;
+mod workers;

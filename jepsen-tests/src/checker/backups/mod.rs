@@ -153,7 +153,7 @@ fn note_unproven(history: &History, report: &mut Report) {
     }
 }
 
-fn has_clock_fault(history: &History) -> bool {
+pub(super) fn has_clock_fault(history: &History) -> bool {
     let mut kinds = history.faults.iter().map(|fault| fault.kind.as_str());
     kinds.any(|kind| matches!(kind, "clock_jump" | "clock_skew"))
 }

@@ -1,6 +1,7 @@
 //! Verifies a run's backups, and restores some of them into new clusters.
 
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::command::{self, Listing};
@@ -13,6 +14,7 @@ use crate::history::{Recorder, RunClock};
 use crate::rng::Rng;
 use crate::run::Say;
 use crate::workload::context::{Context, NodeAddress};
+use crate::workload::workers::keeper;
 
 /// The sizes of restored clusters. With four or five nodes, some have no replica of a channel.
 const SIZES: [u64; 5] = [1, 2, 3, 4, 5];
@@ -63,7 +65,7 @@ impl BackupClient<'_> {
         sources
     }
 
-    /// Restores and starts a cluster, reads it, and posts to each channel of the workloads.
+    /// Restores and starts a cluster, reads it, posts to each channel of the workloads, and tries an old lease.
     async fn restore_cluster(
         &self,
         source: Source,
@@ -86,7 +88,7 @@ impl BackupClient<'_> {
         let targets = self.context.state.channels();
         let with_state: Vec<_> = targets.iter().map(|it| it.channel.clone()).collect();
         let channels = [self.workload_channels(), with_state.clone()].concat();
-        let context = self.context_of(&cluster);
+        let context = Arc::new(self.context_of(&cluster));
         let mut contents = Box::pin(contents::read(&context, &channels, &with_state)).await?;
         let mut apis = cluster.apis(&ids);
         for channel in &channels {
@@ -97,6 +99,7 @@ impl BackupClient<'_> {
                 found.posted = Some(Box::pin(post).await?.seq);
             }
         }
+        contents.old_lease = Box::pin(keeper::probe(self.context, &context)).await?;
         Ok(contents)
     }
 
@@ -104,7 +107,9 @@ impl BackupClient<'_> {
         let targets = self.context.changes.channels();
         let changing = targets.iter().map(|target| &target.channel);
         let all = self.context.channels.iter().chain(changing);
-        all.cloned().collect()
+        all.cloned()
+            .chain(self.context.workers.channels())
+            .collect()
     }
 
     /// Returns a context whose requests go to a restored cluster, and stay out of the run's history.

@@ -252,12 +252,12 @@ impl Look<'_> {
     clippy::disallowed_methods,
     reason = "timestamps are compared with the true time"
 )]
-pub(in crate::run) fn unix_ms() -> u64 {
+pub(crate) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) async fn eventually<F: Future<Output = bool>>(
+pub(crate) async fn eventually<F: Future<Output = bool>>(
     within: Duration,
     holds: impl Fn() -> F,
 ) -> bool {

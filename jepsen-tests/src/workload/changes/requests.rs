@@ -53,6 +53,14 @@ impl Request {
         }
     }
 
+    pub fn post(target: String, body: Value) -> Self {
+        Self {
+            method: "POST",
+            body: Some(body),
+            ..Self::get(target)
+        }
+    }
+
     pub fn erase() -> Self {
         Self {
             method: "POST",
@@ -105,7 +113,17 @@ impl Requests {
     }
 
     pub async fn send(&self, node: NodeAddress, request: &Request) -> Result<Response, Failure> {
-        let response = self.exchange(node, request).await?;
+        self.send_with(node, request, &[]).await
+    }
+
+    /// Like `send`, with further headers.
+    pub async fn send_with(
+        &self,
+        node: NodeAddress,
+        request: &Request,
+        headers: &[(&str, &str)],
+    ) -> Result<Response, Failure> {
+        let response = self.exchange_with(node, request, headers).await?;
         match response.status {
             ..300 => Ok(response),
             status => Err(Failure::of(status, &response.json().unwrap_or_default())),
@@ -118,8 +136,17 @@ impl Requests {
         node: NodeAddress,
         request: &Request,
     ) -> Result<Response, Failure> {
+        self.exchange_with(node, request, &[]).await
+    }
+
+    async fn exchange_with(
+        &self,
+        node: NodeAddress,
+        request: &Request,
+        headers: &[(&str, &str)],
+    ) -> Result<Response, Failure> {
         let api = Api::new(self.http.clone(), node.id, node.api);
-        let mut headers = Vec::new();
+        let mut headers = headers.to_vec();
         headers.extend(request.key.as_deref().map(|key| ("idempotency-key", key)));
         headers.extend(
             request
