@@ -1,9 +1,11 @@
 //! The load programs. They measure a cluster from outside, through its sockets, and link none of the
 //! crates that they measure.
 //!
-//! `bench` is `accord bench`. `channels`, `community`, `gap`, `links`, `retention`, `scrub`, `timers` and `users` are
-//! the scenarios of the program `accord-load`. The other modules serve both.
+//! `bench` is `accord bench`. `agents`, `channels`, `community`, `gap`, `links`, `retention`, `scrub`, `timers` and
+//! `users` are the scenarios of the program `accord-load`. The other modules serve both.
 
+#[cfg(feature = "scenarios")]
+pub mod agents;
 pub mod bench;
 #[cfg(feature = "scenarios")]
 pub mod channels;

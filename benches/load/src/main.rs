@@ -3,6 +3,7 @@
 //! Exit codes: 0 measured, 1 a check failed, 2 nothing was measured or the command line is wrong.
 
 mod cli {
+    pub mod agents;
     pub mod channels;
     pub mod community;
     pub mod gap;
@@ -19,6 +20,7 @@ use accord_jepsen::cli::execute;
 use accord_jepsen::run::Verdict;
 use clap::Parser;
 
+use cli::agents::Agents;
 use cli::channels::Channels;
 use cli::community::Community;
 use cli::gap::Gap;
@@ -32,6 +34,8 @@ use cli::users::Users;
 #[derive(Debug, Parser)]
 #[command(name = "accord-load", version)]
 enum Command {
+    /// Measure workers' jobs: the delay of a claim, many streamed answers, and many waiting jobs
+    Agents(Agents),
     /// Measure how long channels are unavailable for writes after losing their leader
     Gap(Gap),
     /// Measure the cost of many channels: creation, hibernation, waking, sockets and node failure
@@ -65,6 +69,7 @@ fn main() -> ExitCode {
 
 async fn perform(command: Command) -> Result<Verdict, String> {
     match command {
+        Command::Agents(agents) => cli::agents::perform(agents).await,
         Command::Gap(gap) => cli::gap::perform(gap).await,
         Command::Channels(channels) => cli::channels::perform(*channels).await,
         Command::Community(community) => cli::community::perform(*community).await,
