@@ -93,8 +93,6 @@ pub struct Step {
     pub action: Action,
     pub invoked: Nanos,
     pub returned: Nanos,
-    /// Whether some request got no result. It may still arrive after later steps.
-    pub has_lost_request: bool,
     pub outcome: Outcome,
 }
 

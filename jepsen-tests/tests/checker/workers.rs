@@ -251,7 +251,6 @@ fn lease(second: u64, attempt: u32, steps: &[(u64, Action, Outcome)]) -> Lease {
         action: action.clone(),
         invoked: second * SECOND,
         returned: second * SECOND + 1,
-        has_lost_request: false,
         outcome: *outcome,
     };
     Lease {

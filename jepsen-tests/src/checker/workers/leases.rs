@@ -93,25 +93,10 @@ fn check_lasted(checker: &Checker<'_, '_>, work: &Work<'_>, lease: &Lease) -> Re
 
 fn check_checkpoint(earlier: &[&Lease], lease: &Lease) -> Result<(), String> {
     let mut possible = vec![None];
-    for earlier in earlier {
-        // A lost request may arrive after later ones, until its lease ends.
-        let mut delayed = Vec::new();
-        for step in earlier
-            .steps
-            .iter()
-            .filter(|it| it.outcome.may_have_applied())
-        {
-            let Some(checkpoint) = step.action.checkpoint() else {
-                continue;
-            };
-            if step.outcome.is_ok() {
-                possible.clear();
-                if !step.action.ends_lease() {
-                    possible.extend(&delayed);
-                }
-            }
-            possible.push(Some(checkpoint));
-            delayed.extend(step.has_lost_request.then_some(Some(checkpoint)));
+    for step in earlier.iter().flat_map(|earlier| &earlier.steps) {
+        if step.action.checkpoint().is_some() && step.outcome.may_have_applied() {
+            possible.retain(|_| !step.outcome.is_ok());
+            possible.push(step.action.checkpoint());
         }
     }
     require_among("checkpoint", lease.checkpoint.as_deref(), &possible)

@@ -64,7 +64,7 @@ pub(crate) struct Settled {
     /// The error is transient only if the run ended first.
     pub result: Result<Response, Failure>,
     /// Whether an attempt had an unknown outcome.
-    pub has_lost_request: bool,
+    has_lost_request: bool,
 }
 
 pub(super) fn start(mut founder: Client, rate: f64, clients: &mut Clients) {

@@ -220,7 +220,8 @@ impl Holder<'_> {
 
     /// Sends and records an action. Returns the response if it has succeeded.
     async fn send(&mut self, action: Action) -> Option<Value> {
-        let request = request(&job_path(&self.channel, &self.record.job), &action);
+        let path = job_path(&self.channel, &self.record.job);
+        let request = request(&path, &action, self.record.steps.len() + 1);
         let invoked = self.session.context.clock.now();
         let settled = self.session.settle(&request, Some(&self.secret)).await;
         let mut outcome = settled.outcome();
@@ -241,7 +242,6 @@ impl Holder<'_> {
             action,
             invoked,
             returned: self.session.context.clock.now(),
-            has_lost_request: settled.has_lost_request,
             outcome,
         });
         settled.json()
@@ -263,10 +263,14 @@ impl Holder<'_> {
     }
 }
 
-fn request(job_path: &str, action: &Action) -> Request {
+/// The revision keeps a delayed heartbeat from restoring an older checkpoint.
+fn request(job_path: &str, action: &Action, revision: usize) -> Request {
     let (name, mut body) = match action {
         Action::Append { index, text } => ("append", json!({"index": index, "text": text})),
-        Action::Heartbeat { checkpoint } => ("heartbeat", json!({"checkpoint": checkpoint})),
+        Action::Heartbeat { checkpoint } => (
+            "heartbeat",
+            json!({"checkpoint": checkpoint, "revision": revision}),
+        ),
         Action::Wait {
             checkpoint,
             until,
