@@ -18,12 +18,15 @@ use accord_raft::Job;
 use accord_raft::JobError;
 use accord_raft::JobState;
 use accord_raft::Node;
+use accord_raft::Route;
 use accord_raft::WriteError;
 use accord_raft::names::MessageBody;
 use accord_storage::sim::random;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use uuid::Uuid;
+
+use crate::features::workers;
 
 /// How long an attempt takes, at most.
 const ATTEMPT_MS_MAX: u64 = 3_000;
@@ -63,6 +66,13 @@ impl Executor for Agent {
     fn ended(&self, _: Uuid, job: Uuid) {
         self.state().ended.push(job);
         self.arrived.notify_one();
+    }
+
+    fn route(&self, _: &Arc<Channel>, job: &Job) -> Route {
+        match job.agent.as_str() {
+            workers::AGENT => Route::Workers(workers::TOPIC),
+            _ => Route::Executor,
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use accord_storage::LogId;
 use accord_storage::Vote;
 use accord_storage::sim::Disk;
 
+use crate::features::workers;
 use crate::trace::Trace;
 use crate::trace::hash;
 
@@ -388,7 +389,8 @@ impl Checker {
 
     /// A reply is about a command, and the only one.
     fn answers(&mut self, group: u64, message: &Message) {
-        if message.agent.is_none() {
+        // Workers also ask questions, and post a notice if retention removes their answer. `features` checks them.
+        if (message.agent.as_deref()).is_none_or(|agent| agent == workers::AGENT) {
             return;
         }
         let log = self.logs.entry(group).or_default();

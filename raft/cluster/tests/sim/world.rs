@@ -90,7 +90,7 @@ pub struct Shape {
     pub has_agenda: bool,
     /// Clients edit, delete and trim, and nodes erase. Logs then differ between replicas, and are not compared.
     pub has_changes: bool,
-    /// Clients also use channel state, members, bans and socket appends, and take backups.
+    /// Clients also use channel state, members, bans, socket appends and workers, and take backups.
     pub has_features: bool,
     /// Requests with one key until a client gives up.
     pub tries_max: usize,

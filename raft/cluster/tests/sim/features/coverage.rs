@@ -8,13 +8,15 @@ use accord_raft::machine::channel::ChangeRejection;
 use accord_raft::machine::directory::members::Change;
 
 use super::channels::VISIBILITIES;
+use super::history::Action;
 use super::history::History;
 use super::history::Outcome;
 use super::history::QuotaAction;
+use super::history::Step;
 
 type Counter = fn(&History) -> usize;
 
-const COUNTERS: [(&str, Counter); 21] = [
+const COUNTERS: [(&str, Counter); 26] = [
     ("conditional transactions", |history| {
         let all = history.transactions.iter();
         all.filter(|it| it.outcome.is_acknowledged() && !it.transaction.conditions.is_empty())
@@ -95,6 +97,25 @@ const COUNTERS: [(&str, Counter); 21] = [
         all.filter(|it| it.outcome.is_acknowledged() && matches!(it.action, QuotaAction::Delete(_)))
             .count()
     }),
+    ("completed streams of workers", |history| {
+        steps(history, |it| {
+            it.action == Action::Complete(None) && it.outcome.is_acknowledged()
+        })
+    }),
+    ("refused leases", |history| {
+        steps(history, |it| matches!(it.outcome, Outcome::Rejected(_)))
+    }),
+    ("claims with a checkpoint", |history| {
+        history
+            .leases
+            .iter()
+            .filter(|it| it.checkpoint.is_some())
+            .count()
+    }),
+    ("claims with an input", |history| {
+        history.leases.iter().filter(|it| it.has_input).count()
+    }),
+    ("reads of answers", |history| history.answer_reads.len()),
     ("full backups", |history| {
         history.backups.iter().filter(|it| it.is_full).count()
     }),
@@ -148,6 +169,11 @@ fn member_changes(history: &History, is_counted: fn(Change, Visibility) -> bool)
     let all = history.member_changes.iter();
     all.filter(|it| it.outcome.is_acknowledged() && is_counted(it.change, VISIBILITIES[it.channel]))
         .count()
+}
+
+fn steps(history: &History, is_counted: fn(&Step) -> bool) -> usize {
+    let all = history.leases.iter().flat_map(|lease| &lease.steps);
+    all.filter(|step| is_counted(step)).count()
 }
 
 fn appends(history: &History, outcome: &Outcome<(), ChangeRejection>) -> usize {

@@ -1,5 +1,7 @@
 //! Proves that the checks can fail: each falsification of a correct run's history must be reported.
 
+use std::process::Command;
+
 use accord_raft::QuotaExceeded;
 use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
@@ -12,6 +14,7 @@ use accord_raft::machine::directory::members::Change;
 
 use super::STAGE_MS_MAX;
 use super::check;
+use super::history::Action;
 use super::history::AppendRequest;
 use super::history::ChannelContents;
 use super::history::Contents;
@@ -19,8 +22,10 @@ use super::history::History;
 use super::history::Outcome;
 use super::history::QuotaAction;
 use super::history::QuotaWrite;
+use super::history::Step;
 use super::history::Stream;
 use super::history::TransactionRequest;
+use super::workers::AGENT;
 use crate::run::storm_shape;
 use crate::world::Shape;
 use crate::world::World;
@@ -30,6 +35,8 @@ type Falsification = (&'static str, fn(&mut History));
 
 const UNUSED_POS: Pos = Pos::of(u64::MAX);
 const FULL: Outcome<u64, QuotaExceeded> = Outcome::Rejected(QuotaExceeded::StoredBytes(0));
+/// Long enough for several workers to outlive their leases.
+const STALLS_MS: u64 = 15_000;
 const EXERCISED: &str = "the run has used every feature";
 
 const STATE: &[Falsification] = &[
@@ -186,11 +193,55 @@ const MESSAGES: &[Falsification] = &[
     }),
 ];
 
+const WORKERS: &[Falsification] = &[
+    ("has a second answer", |history| {
+        let answer = completed_answer(history).clone();
+        history.final_reads[0].channels[0]
+            .messages
+            .insert(u64::MAX, answer);
+    }),
+    ("has no answer", |history| {
+        completed_answer(history).agent = None;
+    }),
+    ("is not the text of one attempt", |history| {
+        let answer = completed_answer(history);
+        answer.body = answer.body.repeat(2).into();
+    }),
+    ("has lost its completion", |history| {
+        let details = completed_answer(history).details.get_or_insert_default();
+        details.is_interrupted = true;
+    }),
+    ("lacks the last checkpoint", |history| {
+        let lease = history.leases.iter_mut().find(|it| it.checkpoint.is_some());
+        lease.expect(EXERCISED).checkpoint = Some("other".to_owned());
+    }),
+    ("lacks the answer to its question", |history| {
+        history
+            .leases
+            .iter_mut()
+            .for_each(|it| it.has_input = false);
+    }),
+    ("has acted after its end", |history| {
+        let step = Step {
+            action: Action::Retry,
+            span: history.begin(),
+            outcome: Outcome::Acknowledged(()),
+        };
+        history
+            .leases
+            .iter_mut()
+            .for_each(|it| it.steps.push(step.clone()));
+    }),
+    ("knows a lease of the original", |history| {
+        history.restored_leases[0] = true;
+    }),
+];
+
 #[test]
 fn every_falsified_history_is_caught() -> Result<(), String> {
-    let history = history_without_faults()?;
+    let history = history_without_faults(0)?;
     check::all(&history)?;
-    for (expected, falsify) in [STATE, MEMBERS, STREAMS, QUOTAS, MESSAGES].concat() {
+    for (expected, falsify) in [STATE, MEMBERS, STREAMS, WORKERS, QUOTAS, MESSAGES].concat() {
         let mut falsified = history.clone();
         falsify(&mut falsified);
         let result = check::all(&falsified);
@@ -200,12 +251,34 @@ fn every_falsified_history_is_caught() -> Result<(), String> {
     Ok(())
 }
 
-fn history_without_faults() -> Result<History, String> {
+/// The planted bug's switch affects the whole process, so this test runs itself in another one.
+#[test]
+fn appends_of_stale_leases_are_caught() {
+    const IS_PLANTED: &str = "ACCORD_SIM_UNFENCED";
+    const NAME: &str = "features::falsified::appends_of_stale_leases_are_caught";
+    if std::env::var_os(IS_PLANTED).is_some() {
+        accord_raft::machine::channel::planted::unfence_appends();
+        let checked = history_without_faults(STALLS_MS).and_then(|history| check::all(&history));
+        return eprintln!("{checked:?}");
+    }
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args([NAME, "--exact", "--nocapture"]);
+    let output = child.env(IS_PLANTED, "1").output().unwrap();
+    let reported = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        reported.contains("is not the text of one attempt"),
+        "{reported}"
+    );
+}
+
+/// Runs the clients for `ms`, and then until they have used every feature.
+fn history_without_faults(ms: u64) -> Result<History, String> {
     let mut world = World::new(Shape {
         clients_per_node: 1,
         has_agenda: false,
         ..storm_shape(0)
     });
+    world.pass(ms)?;
     super::exercise(&mut world)?;
     // The second backup from now begins after every feature has been used.
     let backups = |world: &World| world.common.features.history.borrow().backups.len();
@@ -234,6 +307,16 @@ fn ended_stream(history: &mut History) -> &mut Stream {
     streams
         .find(|it| it.appends.iter().any(is_reused))
         .expect(EXERCISED)
+}
+
+fn completed_answer(history: &mut History) -> &mut Message {
+    let channels = history.final_reads[0].channels.iter_mut();
+    let mut messages = channels.flat_map(|it| it.messages.values_mut());
+    let is_completed = |it: &&mut Message| {
+        let has_ended = it.details.as_ref().is_none_or(|it| !it.is_interrupted);
+        it.agent.as_deref() == Some(AGENT) && it.reply_to.is_some() && has_ended
+    };
+    messages.find(is_completed).expect(EXERCISED)
 }
 
 fn is_reused(append: &AppendRequest) -> bool {

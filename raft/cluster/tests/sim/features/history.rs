@@ -12,6 +12,7 @@ use accord_raft::ServerUsage;
 use accord_raft::WriteError;
 use accord_raft::machine::Message;
 use accord_raft::machine::Text;
+use accord_raft::machine::channel::ActRejection;
 use accord_raft::machine::channel::ChangeRejection;
 use accord_raft::machine::channel::StateSnapshot;
 use accord_raft::machine::channel::TransactRejection;
@@ -21,6 +22,7 @@ use accord_raft::machine::directory::RuleRejection;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::machine::directory::members::Relation;
 use accord_raft::machine::directory::quotas::Quota;
+use uuid::Uuid;
 
 use super::CHANNELS;
 use super::backups::Backup;
@@ -41,6 +43,14 @@ pub(super) struct History {
     pub streams: Vec<Stream>,
     pub quota_writes: Vec<QuotaWrite>,
     pub quota_probes: Vec<QuotaProbe>,
+    pub commands: Vec<Command>,
+    pub leases: Vec<Lease>,
+    /// Each request to cancel a job, and again with an end if it was acknowledged.
+    pub cancellations: Vec<(Uuid, Span)>,
+    /// Streamed answers in linearizable reads.
+    pub answer_reads: Vec<(Span, Message)>,
+    /// Whether a restored node knew a lease of the original cluster, for each try.
+    pub restored_leases: Vec<bool>,
     pub backups: Vec<Rc<Backup>>,
     /// The data of each node at the end of the run.
     pub final_reads: Vec<Contents>,
@@ -171,6 +181,53 @@ pub(super) struct QuotaProbe {
     pub outcome: Outcome<u64, QuotaExceeded>,
 }
 
+/// An acknowledged command for the workers' agent.
+#[derive(Clone, Debug)]
+pub(super) struct Command {
+    pub channel: usize,
+    pub job: Uuid,
+    pub seq: u64,
+}
+
+/// A successful claim, and the actions of its worker.
+#[derive(Clone, Debug)]
+pub(super) struct Lease {
+    pub channel: usize,
+    pub job: Uuid,
+    pub secret: accord_raft::Lease,
+    /// Counts the job's leases.
+    pub number: u32,
+    pub attempt: u32,
+    pub span: Span,
+    pub checkpoint: Option<String>,
+    pub has_input: bool,
+    /// Whether the job has lost its command.
+    pub is_orphan: bool,
+    /// They never overlap, and only the last one can lack an acknowledgement.
+    pub steps: Vec<Step>,
+}
+
+/// One action with all its retries.
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    pub action: Action,
+    pub span: Span,
+    pub outcome: Outcome<(), ActRejection>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Append(String),
+    Checkpoint(String),
+    Sleep,
+    /// Waits until the asker answers a question.
+    Ask,
+    /// Has the text that replaces the appends.
+    Complete(Option<String>),
+    Retry,
+    Fail,
+}
+
 /// All data that one node serves.
 #[derive(Clone)]
 pub(super) struct Contents {
@@ -230,6 +287,12 @@ impl History {
     pub fn contents(&self) -> impl Iterator<Item = &Contents> {
         let restored = self.restores.iter().map(|(_, contents)| contents);
         self.final_reads.iter().chain(restored)
+    }
+}
+
+impl Action {
+    pub fn ends_lease(&self) -> bool {
+        !matches!(self, Action::Append(_) | Action::Checkpoint(_))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Channel state, members, bans, socket appends, quotas and backups, in the runs with random faults.
+//! Channel state, members, bans, socket appends, quotas, workers and backups, in the runs with random faults.
 //!
 //! The clients only record their requests and results in a [`History`]. At the end of a run, every node reads all
 //! data, some backups are restored into new clusters that do the same, and [`check`] judges the whole history.
@@ -15,6 +15,7 @@ mod quota;
 mod restore;
 mod state;
 mod streams;
+pub mod workers;
 
 use std::cell::Cell;
 use std::cell::RefCell;
@@ -50,6 +51,7 @@ pub struct Features {
     /// The node that holds the lock continues the backup. Its crash releases the lock.
     backups: tokio::sync::Mutex<backups::Progress>,
     stage: Cell<Stage>,
+    have_jobs_ended: Cell<bool>,
     trial: Cell<Option<quota::Trial>>,
     /// A client holds a clone during each burst, so the count is right after a crash too.
     bursts: Rc<()>,
@@ -62,6 +64,8 @@ enum Stage {
     Healed,
     /// The clients pause only briefly, so that the run soon has used every feature.
     Exercise,
+    /// The clients are quiet, but they answer the workers' questions.
+    LastJobs,
     /// Each node reads all data once.
     FinalRead,
 }
@@ -70,6 +74,10 @@ pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
     tokio::task::spawn_local(send_bursts(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(quota::send_bursts(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(backups::run(Rc::clone(common), node.clone()));
+    for _ in 0..workers::WORKERS_PER_NODE {
+        tokio::task::spawn_local(workers::work(Rc::clone(common), node.clone()));
+    }
+    tokio::task::spawn_local(workers::finish(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(read_finally(Rc::clone(common), node.clone()));
 }
 
@@ -114,6 +122,10 @@ fn complete_history(world: &mut World) -> Result<History, String> {
     world.until("all requests have ended", STAGE_MS_MAX, |_| {
         Rc::strong_count(&features.bursts) == 1
     })?;
+    features.stage.set(Stage::LastJobs);
+    world.until("all workers' jobs have ended", STAGE_MS_MAX, |_| {
+        features.have_jobs_ended.get() && Rc::strong_count(&features.bursts) == 1
+    })?;
     // A backup that ends later may hold more than the final reads.
     let backups = features.history.borrow().backups.clone();
     features.stage.set(Stage::FinalRead);
@@ -132,10 +144,11 @@ async fn send_bursts(common: Rc<Common>, node: Node) {
             continue;
         }
         let (_burst, channel) = (Rc::clone(&common.features.bursts), below(CHANNELS));
-        match random() % 8 {
+        match random() % 10 {
             0..3 => state::read_and_write(&common, &node, channel).await,
             3..6 => members::change_and_list(&common, &node, channel).await,
             6 if may_ban(&common) => members::ban_and_post(&common, &node, channel).await,
+            8.. => drop(workers::ask(&common, &node, channel).await),
             _ => streams::write(&common, &node, channel).await,
         }
     }
@@ -144,7 +157,7 @@ async fn send_bursts(common: Rc<Common>, node: Node) {
 async fn pause_between_bursts(common: &Common) {
     let pause_ms_max = match common.features.stage.get() {
         Stage::Faults | Stage::Healed => PAUSE_MS_MAX.max(common.shape.think_ms_max),
-        Stage::Exercise | Stage::FinalRead => PAUSE_MS_MAX,
+        Stage::Exercise | Stage::LastJobs | Stage::FinalRead => PAUSE_MS_MAX,
     };
     pause(1 + random() % pause_ms_max).await;
 }

@@ -28,6 +28,7 @@ use super::backups::Backup;
 use super::backups::Segment;
 use super::contents;
 use super::note;
+use super::workers;
 use crate::agents::Agent;
 use crate::clients::below;
 use crate::clients::pause;
@@ -120,6 +121,8 @@ async fn host(
         // The new cluster's own changes, such as the end of an abandoned stream, reuse the original's positions.
         channel.state.pos = channel.state.changed_at;
     }
+    let known = workers::try_old_leases(&common, &node, backup.span).await;
+    (common.features.history.borrow_mut().restored_leases).extend(known);
     note(&common, format_args!("restored {}", machine.id));
     let restored = (backup, contents);
     common.features.history.borrow_mut().restores.push(restored);

@@ -6,6 +6,7 @@ mod messages;
 mod quota;
 mod state;
 mod streams;
+mod workers;
 
 use super::history::History;
 
@@ -15,6 +16,7 @@ pub(super) fn all(history: &History) -> Result<(), String> {
     members::check(history)?;
     bans::check(history)?;
     streams::check(history)?;
+    workers::check(history)?;
     quota::check(history)?;
     messages::check(history)
 }
