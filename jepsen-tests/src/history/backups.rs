@@ -9,7 +9,6 @@ use serde_json::Value;
 use super::Nanos;
 use super::changes::{Message, Pos};
 use super::state::State;
-use super::workers::RestoredLease;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
@@ -74,9 +73,9 @@ pub struct Contents {
     pub objects: BTreeMap<String, Value>,
     /// By id.
     pub channels: BTreeMap<String, ChannelContents>,
-    /// Tried only in a restored cluster, after everything else.
+    /// Whether a restored cluster accepted a lease that the original had issued. None if it had no such job.
     #[serde(default)]
-    pub old_lease: Option<RestoredLease>,
+    pub accepts_old_lease: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -363,7 +363,7 @@ fn correct() -> History {
     let early = Contents {
         objects: [("renamed".into(), json!({"name": "first"}))].into(),
         channels: early.map(|(id, it)| (id.into(), it)).into(),
-        old_lease: None,
+        accepts_old_lease: None,
     };
     let sources = [
         (Source::Backup(2), early),
@@ -423,7 +423,7 @@ fn late(appends: u64) -> Contents {
     Contents {
         objects: objects.map(|(id, it)| (id.into(), it)).into(),
         channels: channels.map(|(id, it)| (id.into(), it)).into(),
-        old_lease: None,
+        accepts_old_lease: None,
     }
 }
 

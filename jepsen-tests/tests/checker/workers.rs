@@ -6,7 +6,7 @@ use accord_jepsen::history::backups::{Contents, Restore, Source};
 use accord_jepsen::history::changes::{Change, Message, Pos};
 use accord_jepsen::history::workers::{
     Action, Command, Entry, Final, Intervention, InterventionKind, Job, JobState, Lease, Outcome,
-    RestoredLease, Step, answer_to,
+    Step, answer_to,
 };
 use accord_jepsen::history::{History, jsonl};
 
@@ -26,7 +26,7 @@ struct Run {
     read: &'static str,
     /// The follower's copy of the first answer, if it differs.
     followed: Option<&'static str>,
-    old_lease: RestoredLease,
+    accepts_old_lease: bool,
 }
 
 /// A description, a change to the correct run, and the properties that it violates.
@@ -130,12 +130,7 @@ const CASES: &[Case] = &[
     ),
     (
         "a lease after a restore",
-        |run| run.old_lease.is_accepted = true,
-        &[P45],
-    ),
-    (
-        "a job that a restore leaves leased",
-        |run| run.old_lease.is_job_claimed = false,
+        |run| run.accepts_old_lease = true,
         &[P45],
     ),
     (
@@ -226,10 +221,7 @@ fn correct() -> Run {
         answers: vec![answer("[c][d]")],
         read: "[c]",
         followed: None,
-        old_lease: RestoredLease {
-            is_accepted: false,
-            is_job_claimed: true,
-        },
+        accepts_old_lease: false,
     }
 }
 
@@ -326,7 +318,7 @@ impl Run {
             source: Source::Backup(1),
             nodes: 1,
             result: Ok(Contents {
-                old_lease: Some(self.old_lease),
+                accepts_old_lease: Some(self.accepts_old_lease),
                 ..Contents::default()
             }),
         };

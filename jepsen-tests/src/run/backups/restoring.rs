@@ -99,7 +99,7 @@ impl BackupClient<'_> {
                 found.posted = Some(Box::pin(post).await?.seq);
             }
         }
-        contents.old_lease = Box::pin(keeper::probe(self.context, &context)).await?;
+        contents.accepts_old_lease = Box::pin(keeper::probe(self.context, &context)).await?;
         Ok(contents)
     }
 
