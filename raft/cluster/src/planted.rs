@@ -12,6 +12,7 @@ const DEDUP_FORGOTTEN_ON_SNAPSHOT: &str = "dedup_forgotten_on_snapshot";
 const DELETED_REVIVED_BY_SNAPSHOT: &str = "deleted_revived_by_snapshot";
 const LEASE_READ: &str = "lease_read";
 const APPEND_DOUBLED: &str = "append_doubled";
+const APPEND_UNFENCED: &str = "append_unfenced";
 const STATE_LOST_UPDATE: &str = "state_lost_update";
 
 static LEASE_READS: AtomicBool = AtomicBool::new(false);
@@ -20,6 +21,7 @@ static LEASE_READS: AtomicBool = AtomicBool::new(false);
 pub fn names() -> impl Iterator<Item = &'static str> {
     [
         APPEND_DOUBLED,
+        APPEND_UNFENCED,
         DEDUP_FORGOTTEN_ON_SNAPSHOT,
         DELETED_REVIVED_BY_SNAPSHOT,
         LEASE_READ,
@@ -39,6 +41,7 @@ pub fn plant(name: &str) -> bool {
             group != DIRECTORY && channel::is_message_row(key)
         }),
         APPEND_DOUBLED => channel::planted::double_appends(),
+        APPEND_UNFENCED => channel::planted::unfence_appends(),
         STATE_LOST_UPDATE => channel::planted::lose_updates(),
         LEASE_READ => LEASE_READS.store(true, Ordering::SeqCst),
         other => return accord_runtime::planted::plant(other) || storage::planted::plant(other),

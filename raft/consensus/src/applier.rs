@@ -418,6 +418,7 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
         matches!(
             command,
             CreateServer(_)
+                | CountCall(_)
                 | CreateChannel(_)
                 | CreateChannelAvoiding(_)
                 | SetNodes(_)

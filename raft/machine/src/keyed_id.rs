@@ -42,6 +42,18 @@ pub fn of_direct(server: Uuid, users: &BTreeSet<&str>) -> Uuid {
     id(&[b"accord direct ", server.as_bytes(), &codec::encode(users)])
 }
 
+/// Derives the id of the direct conversation of these users and an agent. A later agent of the same name has another
+/// `first_group`.
+pub fn of_direct_with_agent(
+    server: Uuid,
+    users: &BTreeSet<&str>,
+    agent: &str,
+    first_group: u64,
+) -> Uuid {
+    let parties = codec::encode(&(users, agent, first_group));
+    id(&[b"accord agent direct ", server.as_bytes(), &parties])
+}
+
 /// Derives the id that a key yields after it was released `generation` times. `first` is its original id.
 pub fn of_generation(first: [u8; 16], generation: u64) -> Uuid {
     id(&[b"accord generation ", &first, &generation.to_be_bytes()])

@@ -28,6 +28,7 @@ mod operation;
 mod overlay;
 mod part;
 mod pos;
+pub mod reply_id;
 mod response;
 mod session;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -137,7 +138,8 @@ pub struct Applied {
     pub committed: Option<Committed>,
     /// The ids of the jobs that the batch cancelled. Their executor must stop running them.
     pub cancelled: Vec<[u8; 16]>,
-    /// The size of the keys and values in the batch's transactions, which the log no longer needs.
+    /// The size of the batch's transactions and checkpoints, which the log no longer needs, and of the texts of jobs
+    /// that the batch has removed.
     pub transaction_bytes: usize,
 }
 

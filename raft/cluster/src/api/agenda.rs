@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::channel::JobRejection;
+use accord_machine::channel::Work;
 use accord_machine::names::AgentName;
 use accord_machine::names::MessageBody;
 use uuid::Uuid;
 
 use crate::api::Channel;
 use crate::api::ExecuteError;
+use crate::api::Route;
 
 /// Marks a message as an agent command, whose job is created in the same commit. The node detects commands,
 /// because the state machine has no configuration.
@@ -45,6 +47,20 @@ pub struct Job {
     pub created_ms: u64,
     /// The cause of the last failed attempt.
     pub last_error: Option<String>,
+    /// Present once the job has had a lease.
+    pub work: Option<Box<Work>>,
+}
+
+impl Job {
+    /// Returns the number of the attempt that the next claim starts or continues.
+    pub fn next_attempt(&self) -> u32 {
+        self.attempt + u32::from(!matches!(self.state, JobState::Paused { .. }))
+    }
+
+    /// Returns the number of leases that the job has had.
+    pub fn claims(&self) -> u32 {
+        self.work.as_ref().map_or(0, |work| work.claims)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +85,14 @@ pub enum JobState {
         reply: u64,
     },
     Cancelled,
+    /// An outside service holds the attempt until this time.
+    Leased {
+        until_ms: u64,
+    },
+    /// The attempt continues at this time, or when the asker answers its question.
+    Paused {
+        until_ms: u64,
+    },
 }
 
 /// A [`JobState`] without its fields, for filtering.
@@ -86,8 +110,8 @@ impl JobState {
     pub fn kind(&self) -> JobKind {
         match self {
             JobState::Pending => JobKind::Pending,
-            JobState::Running { .. } => JobKind::Running,
-            JobState::Waiting { .. } => JobKind::Waiting,
+            JobState::Running { .. } | JobState::Leased { .. } => JobKind::Running,
+            JobState::Waiting { .. } | JobState::Paused { .. } => JobKind::Waiting,
             JobState::Done { .. } => JobKind::Done,
             JobState::Failed { .. } => JobKind::Failed,
             JobState::Cancelled => JobKind::Cancelled,
@@ -96,9 +120,9 @@ impl JobState {
 
     /// Returns whether the state is final.
     pub fn is_over(&self) -> bool {
-        match self {
-            JobState::Pending | JobState::Running { .. } | JobState::Waiting { .. } => false,
-            JobState::Done { .. } | JobState::Failed { .. } | JobState::Cancelled => true,
+        match self.kind() {
+            JobKind::Pending | JobKind::Running | JobKind::Waiting => false,
+            JobKind::Done | JobKind::Failed | JobKind::Cancelled => true,
         }
     }
 }
@@ -166,8 +190,8 @@ pub const RETRY_MS_MAX: u64 = 60 * 60 * 1000;
 /// and must use bounded memory.
 pub trait Executor: Send + Sync + 'static {
     /// Offers a job in a channel that this node leads. The job is pending, due for a retry, or already
-    /// running. The executor claims attempt `job.attempt + 1` with [`Node::claim`](crate::Node::claim), and
-    /// settles it at the end.
+    /// running. The executor claims it with [`Node::claim_as_runner`](crate::Node::claim_as_runner), or below that
+    /// feature level with [`Node::claim`](crate::Node::claim), and settles the attempt at the end.
     ///
     /// If the job is `Running` on this node but the executor is not working on it, the attempt was abandoned.
     /// The executor must then settle it with [`AttemptResult::Retry`], or the job gets no reply while this node
@@ -182,6 +206,11 @@ pub trait Executor: Send + Sync + 'static {
     /// abort the running attempt, whose settlement would be rejected. The call may also be caused by the
     /// executor's own settlement, before its response arrives.
     fn ended(&self, channel: Uuid, job: Uuid);
+
+    /// Decides who gets a due job. Workers cannot take over a job that is `Running`.
+    fn route(&self, _channel: &Arc<Channel>, _job: &Job) -> Route {
+        Route::Executor
+    }
 
     /// Whether a job of this agent is offered only after the agent's earlier jobs in its channel have ended.
     fn is_serial(&self, _agent: &str) -> bool {

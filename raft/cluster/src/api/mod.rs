@@ -8,6 +8,7 @@ pub(crate) mod format;
 mod history;
 pub(crate) mod memory;
 mod usage;
+mod work;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -37,6 +38,7 @@ pub use agenda::*;
 pub use cluster::*;
 pub use history::*;
 pub use usage::*;
+pub use work::*;
 
 pub use accord_machine::directory::Channel;
 pub use accord_machine::directory::Server;

@@ -1,6 +1,7 @@
 //! Reads a replica's jobs and scheduled messages for the API and the executor.
 
 use accord_machine::channel;
+use accord_machine::channel::JOBS_MAX;
 use accord_machine::channel::JobRow;
 use accord_machine::channel::Message;
 use accord_machine::channel::ScheduledRow;
@@ -25,8 +26,6 @@ use crate::rpc::agenda::QueryResult;
 const ITEMS_MAX: usize = 1_000;
 /// A page ends once its texts exceed this many bytes. The caller continues from the returned cursor.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
-/// An upper bound on the number of jobs that a channel stores.
-const JOBS_MAX: usize = channel::JOBS_LIVE_MAX + channel::JOBS_ENDED_MAX + 1;
 
 /// Runs an agenda query against this replica's applied state.
 ///
@@ -64,6 +63,12 @@ pub(crate) fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult,
         AgendaQuery::IsKnown(repeat) => {
             let is_known = repeat.is_known(&replica.rows).map_err(storage_error)?;
             Ok(QueryResult::Checked(is_known))
+        }
+        AgendaQuery::Detail { seq, has_texts } => {
+            let found = channel::job_detail(&replica.rows, *seq, *has_texts);
+            Ok(QueryResult::Detail(
+                found.map_err(storage_error)?.map(Box::new),
+            ))
         }
         AgendaQuery::Shrinks(edit) => {
             let shrinks = message(replica, edit.seq)?.is_some_and(|it| edit.shrinks(&it));
@@ -150,6 +155,7 @@ pub(crate) fn job(replica: &Replica, seq: u64, row: JobRow) -> Result<Job, ReadE
         due_ms: row.due_ms.max(row.created_ms),
         created_ms: row.created_ms,
         last_error: row.last_error,
+        work: row.work,
     })
 }
 
@@ -163,6 +169,12 @@ pub(crate) fn state_of(row: &JobRow) -> JobState {
         Stage::Done { reply, .. } => JobState::Done { reply },
         Stage::Failed { reply, .. } => JobState::Failed { reply },
         Stage::Cancelled { .. } => JobState::Cancelled,
+        Stage::Leased => JobState::Leased {
+            until_ms: row.due_ms,
+        },
+        Stage::Paused => JobState::Paused {
+            until_ms: row.due_ms,
+        },
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod heads;
 pub(crate) mod history;
 pub(crate) mod holding;
 pub(crate) mod leadership;
+pub(crate) mod offers;
 mod open;
 pub(crate) mod openings;
 mod position_rounds;

@@ -1,6 +1,7 @@
 //! [`Node`], the handle through which the server uses the cluster.
 
 mod agenda;
+mod agents;
 mod backup;
 pub(crate) mod change;
 mod cluster;
@@ -29,6 +30,7 @@ pub(crate) mod state;
 mod state_hash;
 mod status;
 mod usage;
+mod work;
 pub(crate) mod write;
 
 use std::sync::Arc;

@@ -17,6 +17,8 @@ use bytes::Bytes;
 use super::ephemeral;
 use super::links;
 use super::services::Services;
+use super::work;
+use crate::controllers::agenda;
 use crate::controllers::backup;
 use crate::controllers::clocks;
 use crate::controllers::deletion::confirm;
@@ -33,6 +35,7 @@ use crate::groups::disk_space;
 use crate::groups::feed;
 use crate::groups::group;
 use crate::groups::heads;
+use crate::groups::offers;
 use crate::groups::recovery::survivors;
 use crate::groups::serve;
 use crate::rpc;
@@ -96,6 +99,9 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .inline(usage::exchange::ReportUsage, usage::exchange::serve)
         .inline(scrub::wire::ReportScrub, scrub::Scrub::serve_report)
         .task(scrub::digests::ReadDigests, scrub::Scrub::serve_digests)
+        .task(offers::AwaitOffer, serve::status::offer)
+        .inline(work::TakeJob, work::serve_take)
+        .task(agenda::cancel::CancelJobs, agenda::cancel::serve)
 }
 
 /// The service that the transport calls for requests and link events.

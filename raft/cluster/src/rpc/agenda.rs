@@ -1,9 +1,11 @@
 //! The wire format in which a node without a replica reads jobs and scheduled messages from a peer.
 
 use accord_machine::Response;
+use accord_machine::channel::JobDetail;
 use accord_machine::channel::KeyedRequest;
 use accord_machine::channel::Repeat;
 use accord_machine::channel::Replacement;
+use accord_machine::channel::Work;
 use accord_machine::decode_responses;
 use accord_machine::directory::FIRST_LEVEL;
 use accord_machine::encode_responses;
@@ -89,6 +91,11 @@ pub(crate) enum AgendaQuery {
     IsKnown(Repeat),
     /// Checks whether an edit makes its message smaller. It needs feature level 11.
     Shrinks(Replacement),
+    /// Reads a job for the holder of its lease. It needs feature level 11.
+    Detail {
+        seq: u64,
+        has_texts: bool,
+    },
 }
 
 /// The wire form of [`JobKind`].
@@ -109,6 +116,7 @@ pub(crate) enum QueryResult {
     Scheduled(Vec<Scheduled>, Option<ScheduledCursor>),
     Recalled(Option<Response>),
     Checked(bool),
+    Detail(Option<Box<JobDetail>>),
 }
 
 #[derive(Encode, Decode)]
@@ -132,6 +140,12 @@ enum AgendaResponse {
         next: Option<(u64, [u8; 16])>,
     },
     Checked(bool),
+    /// Replaces `Jobs` if a job has had a lease, which only a finalized upgrade allows.
+    ExtendedJobs {
+        jobs: Vec<(WireJob, Option<Box<Work>>)>,
+        next: Option<u64>,
+    },
+    Detail(Option<Box<JobDetail>>),
 }
 
 #[derive(Encode, Decode)]
@@ -157,6 +171,8 @@ enum WireState {
     Done { reply: u64 },
     Failed { reply: u64 },
     Cancelled,
+    Leased { until_ms: u64 },
+    Paused { until_ms: u64 },
 }
 
 #[derive(Encode, Decode)]
@@ -188,6 +204,15 @@ impl AgendaRequest {
 
 fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
     let answer = match result {
+        Ok(QueryResult::Jobs(Page { items, next })) if items.iter().any(|it| it.work.is_some()) => {
+            let extended = |mut job: Job| {
+                let work = job.work.take();
+                (wire_job(job), work)
+            };
+            let jobs = items.into_iter().map(extended).collect();
+            AgendaResponse::ExtendedJobs { jobs, next }
+        }
+        Ok(QueryResult::Detail(detail)) => AgendaResponse::Detail(detail),
         Ok(QueryResult::Jobs(page)) => AgendaResponse::Jobs {
             jobs: page.items.into_iter().map(wire_job).collect(),
             next: page.next,
@@ -207,11 +232,9 @@ fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
 fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
     let answer = codec::decode::<AgendaResponse, RESPONSE_BYTES_MAX>(body);
     match answer.map_err(|_| ReadError::NoLeader)? {
-        AgendaResponse::Jobs { jobs, next } => {
-            let items: Option<Vec<_>> = jobs.into_iter().map(job).collect();
-            let items = items.ok_or(ReadError::NoLeader)?;
-            Ok(QueryResult::Jobs(Page { items, next }))
-        }
+        AgendaResponse::Jobs { jobs, next } => page(jobs.into_iter().map(|it| (it, None)), next),
+        AgendaResponse::ExtendedJobs { jobs, next } => page(jobs.into_iter(), next),
+        AgendaResponse::Detail(detail) => Ok(QueryResult::Detail(detail)),
         AgendaResponse::Scheduled { messages, next } => {
             let plain = messages
                 .into_iter()
@@ -231,6 +254,15 @@ fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
     }
 }
 
+fn page(
+    jobs: impl Iterator<Item = (WireJob, Option<Box<Work>>)>,
+    next: Option<u64>,
+) -> Result<QueryResult, ReadError> {
+    let items: Option<Vec<_>> = jobs.map(|(wire, work)| job(wire, work)).collect();
+    let items = items.ok_or(ReadError::NoLeader)?;
+    Ok(QueryResult::Jobs(Page { items, next }))
+}
+
 fn wire_job(job: Job) -> WireJob {
     WireJob {
         id: job.id.into_bytes(),
@@ -245,6 +277,8 @@ fn wire_job(job: Job) -> WireJob {
             JobState::Done { reply } => WireState::Done { reply },
             JobState::Failed { reply } => WireState::Failed { reply },
             JobState::Cancelled => WireState::Cancelled,
+            JobState::Leased { until_ms } => WireState::Leased { until_ms },
+            JobState::Paused { until_ms } => WireState::Paused { until_ms },
         },
         attempt: job.attempt,
         attempts_max: job.attempts_max,
@@ -254,7 +288,7 @@ fn wire_job(job: Job) -> WireJob {
     }
 }
 
-fn job(wire: WireJob) -> Option<Job> {
+fn job(wire: WireJob, work: Option<Box<Work>>) -> Option<Job> {
     Some(Job {
         id: Uuid::from_bytes(wire.id),
         seq: wire.seq,
@@ -268,12 +302,15 @@ fn job(wire: WireJob) -> Option<Job> {
             WireState::Done { reply } => JobState::Done { reply },
             WireState::Failed { reply } => JobState::Failed { reply },
             WireState::Cancelled => JobState::Cancelled,
+            WireState::Leased { until_ms } => JobState::Leased { until_ms },
+            WireState::Paused { until_ms } => JobState::Paused { until_ms },
         },
         attempt: wire.attempt,
         attempts_max: wire.attempts_max,
         due_ms: wire.due_ms,
         created_ms: wire.created_ms,
         last_error: wire.last_error,
+        work,
     })
 }
 
@@ -363,6 +400,8 @@ mod tests {
             JobState::Done { reply: 4 },
             JobState::Failed { reply: 5 },
             JobState::Cancelled,
+            JobState::Leased { until_ms: 7 },
+            JobState::Paused { until_ms: 8 },
         ];
         let jobs = states.map(|state| Job {
             id: Uuid::from_u128(1),
@@ -376,6 +415,7 @@ mod tests {
             due_ms: 5,
             created_ms: 6,
             last_error: Some("e".to_owned()),
+            work: matches!(state, JobState::Paused { .. }).then(Box::default),
         });
         let id = Uuid::from_u128(9);
         let message = Scheduled {

@@ -78,6 +78,9 @@ impl Client {
             } => {
                 (message.body, details.data, details.edited_ms) = (text, data, Some(edited_ms));
             }
+            ChangeKind::Restarted { edited_ms } => {
+                (message.body, details.edited_ms) = (Text::default(), Some(edited_ms));
+            }
             ChangeKind::Deleted => {
                 message.body = Text::default();
                 let Details {

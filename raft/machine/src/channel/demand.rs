@@ -5,7 +5,7 @@ use bincode::{Decode, Encode};
 use super::Message;
 use super::change_keys::ChangeKey;
 use super::message_row::MessageRow;
-use super::ops::{Append, Checked, Command, Post, SocketAppend, Transact};
+use super::ops::{Action, Append, Checked, Command, Post, SocketAppend, Transact};
 use super::tally::{MESSAGE_OVERHEAD_BYTES, REACTION_OVERHEAD_BYTES};
 use super::values::results::ResultKey;
 use super::values::{StateWrite, Transaction};
@@ -63,6 +63,22 @@ impl Command<'_> {
             | Command::ExtendedReply(_)
             | Command::Fail(_)
             | Command::ExtendedFail(_) => Some(reply(0)),
+            Command::Act(act) => match &act.action {
+                Action::Heartbeat {
+                    checkpoint: None, ..
+                }
+                | Action::Retry { .. } => None,
+                Action::Heartbeat { .. } | Action::Wait { .. } => {
+                    let message_bytes = self.message_bytes().unwrap_or(0);
+                    Some(demand(message_bytes, act.action.state_bytes()))
+                        .filter(|it| it.written_bytes > 0)
+                }
+                Action::Append { text, .. } => Some(Demand {
+                    is_refusable: false,
+                    ..demand(text.len() as u64, 0)
+                }),
+                action => Some(reply(action.state_bytes())),
+            },
             Command::ReplyWithState(it) => Some(reply(it.transaction.text_bytes())),
             Command::Edit(edit) | Command::CheckedEdit(Checked(edit)) => {
                 let texts = [Some(edit.author), edit.text, edit.data.flatten()];

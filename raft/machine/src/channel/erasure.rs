@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::index::{IndexRow, RecordKind, index_at, messages_of};
 use super::message::ChangeKind;
 use super::message_row::{BodyPlace, MessageRow};
-use super::ops::Command;
+use super::ops::{Act, Action, Command};
 use super::{Head, keys};
 use crate::batch::Batch;
 use crate::{Applied, BatchBuilder, EncodedCommand, MachineError, PartBuilder, Pos, Row, View};
@@ -289,7 +289,12 @@ impl Span {
         step.blank_entry(log_index, found)?;
         if let Some((first, row)) = found {
             let first_seq = *self.first_seq.get_or_insert(row.seqs(*first).start);
-            let replaces = |kind| matches!(kind, RecordKind::Edited | RecordKind::Deleted);
+            let replaces = |kind| {
+                matches!(
+                    kind,
+                    RecordKind::Edited | RecordKind::Restarted | RecordKind::Deleted
+                )
+            };
             let older = row
                 .changes
                 .iter()
@@ -417,8 +422,13 @@ fn blank(
         return Ok(None);
     };
     let is_needed = needed_slots(view, found, batch.slots())?;
-    // A command whose message is needed may also hold a transaction.
-    let has_state = || Ok::<_, MachineError>(super::head(view)?.state.changed_at > Pos::default());
+    // A command whose message is needed may also hold a transaction or a checkpoint.
+    let has_state = || {
+        let head = super::head(view)?;
+        Ok::<_, MachineError>(
+            head.state.changed_at > Pos::default() || head.extension.has_message_rows,
+        )
+    };
     if is_needed.iter().all(|is_needed| *is_needed) && !has_state()? {
         return Ok(None);
     }
@@ -441,11 +451,18 @@ fn needed_slots(
         is_needed[slot] =
             retained_row(view, &head, seq)?.is_some_and(|row| row.body == BodyPlace::Log);
     }
+    // The command that ends a job's reply makes an append without text. Rows hold the rest of its content.
+    let edits = row
+        .changes
+        .iter()
+        .filter(|it| it.kind == RecordKind::Edited);
+    let edit_slots: BTreeSet<usize> = edits.map(|it| it.slot).collect();
     for change in &row.changes {
-        if matches!(change.kind, RecordKind::Appended { .. }) {
+        if matches!(change.kind, RecordKind::Appended { .. }) && !edit_slots.contains(&change.slot)
+        {
             let target = retained_row(view, &head, change.seq)?;
             let slot = is_needed.get_mut(change.slot).ok_or(row.damaged_entry())?;
-            *slot = target.is_some_and(|row| !row.is_deleted && row.edited.is_none());
+            *slot = target.is_some_and(|row| row.keeps_append_at(change.pos));
         }
     }
     Ok(is_needed)
@@ -488,6 +505,13 @@ fn holds_or_removes_text(command: &Command<'_>) -> bool {
         command,
         Command::Claim(_)
             | Command::ClaimWithInput(_)
+            | Command::ClaimLease(_)
+            | Command::Act(Act {
+                action: Action::Heartbeat { .. }
+                    | Action::Wait { question: None, .. }
+                    | Action::Retry { .. },
+                ..
+            })
             | Command::Retry(_)
             | Command::Cancel(_)
             | Command::Ban(_)

@@ -62,6 +62,7 @@ pub enum RecordKind {
     Appended { index: u64, is_end: bool },
     Interrupted { index: u64 },
     Trimmed,
+    Restarted,
 }
 
 impl RecordKind {
@@ -74,6 +75,7 @@ impl RecordKind {
             ChangeKind::Appended { index, is_end, .. } => RecordKind::Appended { index, is_end },
             ChangeKind::Interrupted { index } => RecordKind::Interrupted { index },
             ChangeKind::Trimmed => RecordKind::Trimmed,
+            ChangeKind::Restarted { .. } => RecordKind::Restarted,
             ChangeKind::State { .. } | ChangeKind::Snapshot(_) => return None,
         })
     }

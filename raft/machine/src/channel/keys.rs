@@ -31,6 +31,7 @@
 //! | State | `19` | the number of the last copied ban change |
 //! | State | `1b` (seq / 16) u64 BE | a block of packed idempotency keys, see `window/block.rs` |
 //! | State | `1c` generation u64 BE, bucket u8 | the index of those blocks, see `window/index.rs` |
+//! | State | `1d` seq u64 BE, number u64 BE | a job's checkpoint (number 0), or an append to its draft, see `agenda/work.rs` |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -70,6 +71,7 @@ pub(super) const PART_RESULTS_TAG: u8 = 0x18;
 const COPIED_BANS_TAG: u8 = 0x19;
 const KEY_BLOCK_TAG: u8 = 0x1b;
 const KEY_BUCKET_TAG: u8 = 0x1c;
+const JOB_TEXT_TAG: u8 = 0x1d;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
 pub(super) const MESSAGE_TAGS: [u8; 6] = [
@@ -167,6 +169,10 @@ pub(super) fn scheduled(id: &[u8; 16]) -> Vec<u8> {
 
 pub(super) fn job(seq: u64) -> Vec<u8> {
     numbered(JOB_TAG, seq, &[])
+}
+
+pub(super) fn job_text(seq: u64, number: u64) -> Vec<u8> {
+    pair(JOB_TEXT_TAG, seq, number)
 }
 
 pub(super) fn parse_job(key: &[u8]) -> Option<u64> {

@@ -143,13 +143,17 @@ pub enum ChangeKind {
     },
     /// Replaces a subscriber's copy of the state. Its position is the subscriber's cursor.
     Snapshot(Box<StateSnapshot>),
+    /// A new attempt has emptied a job's streamed reply. Appends follow.
+    Restarted {
+        edited_ms: u64,
+    },
 }
 
 impl ChangeKind {
     /// Returns whether the change alters the text or the data of its message.
     pub(super) fn changes_text(&self) -> bool {
         match self {
-            ChangeKind::Edited { .. } | ChangeKind::Deleted => true,
+            ChangeKind::Edited { .. } | ChangeKind::Restarted { .. } | ChangeKind::Deleted => true,
             ChangeKind::Appended { text, .. } => !text.as_bytes().is_empty(),
             ChangeKind::Reaction { .. }
             | ChangeKind::Interrupted { .. }
@@ -176,7 +180,10 @@ impl Change {
                 sizes.sum()
             }
             ChangeKind::Snapshot(snapshot) => snapshot.text_bytes(),
-            ChangeKind::Deleted | ChangeKind::Interrupted { .. } | ChangeKind::Trimmed => 0,
+            ChangeKind::Deleted
+            | ChangeKind::Interrupted { .. }
+            | ChangeKind::Restarted { .. }
+            | ChangeKind::Trimmed => 0,
         }
     }
 }

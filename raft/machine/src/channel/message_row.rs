@@ -3,6 +3,7 @@
 //! The text of a message is in one of these places:
 //! - A message that was never edited or streamed has it in its log entry.
 //! - An open stream starts with that text, and continues with its chunk rows and then the tail in its row.
+//!   A job's reply that was restarted starts with its empty [`Body`] instead.
 //! - An edited message or an ended stream has a [`Body`]: in its row if it is short, or else in a text row.
 //!
 //! Invariant: a message row is a few kilobytes at most. A reaction therefore rewrites no long text, and a
@@ -154,6 +155,11 @@ impl MessageRow {
             .filter(|stream| stream.stage == StreamStage::Open)
     }
 
+    /// Returns whether the text of the append at `pos` is still a part of the message.
+    pub(super) fn keeps_append_at(&self, pos: Pos) -> bool {
+        !self.is_deleted && self.edited.is_none_or(|(edited_at, _)| edited_at < pos)
+    }
+
     /// Returns the body that replaces the one in the log, if there is one.
     pub(super) fn stored_body(
         &self,
@@ -176,12 +182,10 @@ impl MessageRow {
 
     /// Returns the current text and data, given the message as it was posted.
     pub(super) fn body(&self, view: &dyn View, original: &Message) -> Result<Body, MachineError> {
-        if let Some(body) = self.stored_body(view, original.seq)? {
-            return Ok(body);
-        }
-        let mut body = Body::of(original);
+        let stored = self.stored_body(view, original.seq)?;
+        let mut body = stored.unwrap_or_else(|| Body::of(original));
         if let Some(stream) = self.open_stream() {
-            body.text = stream.text(view, original.seq, &original.body)?;
+            body.text = stream.text(view, original.seq, &body.text)?;
         }
         Ok(body)
     }

@@ -41,6 +41,8 @@ mod tests;
 mod threads;
 mod values;
 mod window;
+#[cfg(test)]
+mod work_tests;
 
 use accord_types::Table;
 use bytes::Bytes;
@@ -53,10 +55,12 @@ use applying::Applying;
 use window::PackedKeys;
 
 pub use agenda::{
-    AgendaSummary, AgentCallRow, JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX,
-    JOBS_LIVE_MAX, JobRow, REASON_BYTES_MAX, SCHEDULED_MAX, STREAM_IDLE_MS_MAX, STREAMS_MAX,
-    ScheduledRow, Stage, job, jobs, next_scheduled_time, scheduled, scheduled_after,
-    scheduled_until, stream_deadlines,
+    AgendaSummary, AgentCallRow, CHECKPOINT_BYTES_MAX, DRAFT_APPENDS_MAX, JOBS_ENDED_AGE_MS_MAX,
+    JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX, JOBS_LIVE_MAX, JOBS_MAX, JOBS_PAUSED_MAX, JobDetail, JobRow,
+    LEASE_MS_MAX, LeaseHash, Outcome, Question, REASON_BYTES_MAX, SCHEDULED_MAX,
+    STREAM_IDLE_MS_MAX, STREAMS_MAX, ScheduledRow, Stage, Terms, Usage, WAIT_MS_MAX, WAITS_MAX,
+    Work, job, job_detail, jobs, next_scheduled_time, scheduled, scheduled_after, scheduled_until,
+    stream_deadlines,
 };
 pub use demand::{Demand, Repeat, Replacement};
 pub use erasure::{Blanker, Review, floor_row, leaves_text, trimmed_rows};

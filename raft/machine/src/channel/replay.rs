@@ -2,7 +2,7 @@
 //!
 //! A replay sends messages in their current form, and skips the changes that are superseded:
 //! - every change of a deleted message, except its deletion;
-//! - every edit and every appended text of an edited message, except its last edit;
+//! - every edit and every appended text before a message's last edit or restart;
 //! - every change of a trimmed message, and every trim except the last;
 //! - every write to a state key, except its last.
 //!
@@ -22,7 +22,7 @@ use super::history::{History, PageLimit};
 use super::index::{ChangeRecord, IndexRow, RecordKind, index_from, visit_commands};
 use super::message::{Change, ChangeKind, Committed};
 use super::message_row::MessageRow;
-use super::ops::{Checked, Command, SocketAppend};
+use super::ops::{Action, Checked, Command, SocketAppend};
 use crate::{MachineError, Pos, Text};
 
 /// The maximum number of index rows that one page examines. It bounds the work for a page whose changes are all
@@ -224,7 +224,10 @@ impl History<'_> {
                     edited_ms,
                 })
             }
-            (RecordKind::Edited | RecordKind::Trimmed, _) => None,
+            (RecordKind::Restarted, Some((edited_at, edited_ms))) if edited_at == pos => {
+                change(ChangeKind::Restarted { edited_ms })
+            }
+            (RecordKind::Edited | RecordKind::Restarted | RecordKind::Trimmed, _) => None,
             (RecordKind::Reaction { count }, _) => {
                 let CommandTexts {
                     text,
@@ -238,7 +241,7 @@ impl History<'_> {
                     count,
                 })
             }
-            (RecordKind::Appended { index, is_end }, None) => {
+            (RecordKind::Appended { index, is_end }, _) if target.keeps_append_at(pos) => {
                 let text = command()?.text;
                 change(ChangeKind::Appended {
                     index,
@@ -247,7 +250,7 @@ impl History<'_> {
                 })
             }
             // The edit replaces the text, but the client still has to learn that the stream ended.
-            (RecordKind::Appended { index, is_end }, Some(_)) => {
+            (RecordKind::Appended { index, is_end }, _) => {
                 let text = Text::default();
                 change(ChangeKind::Appended {
                     index,
@@ -282,6 +285,10 @@ impl History<'_> {
                 | Command::SocketAppend(SocketAppend { append, .. }) => {
                     (append.text, append.author, false)
                 }
+                Command::Act(act) => match act.action {
+                    Action::Append { text, .. } => (text, "", false),
+                    _ => ("", "", false),
+                },
                 Command::React(react) => (react.reaction, react.username, react.is_on),
                 _ => return Some(()),
             };

@@ -1,11 +1,11 @@
 //! Recognizes the commands that are small, but may rewrite the whole text of a stream. Those who propose and apply
 //! entries limit how many of them are in memory at once.
 
-use super::{Checked, Command, SocketAppend};
+use super::{Action, Checked, Command, SocketAppend};
 use crate::{Batch, EncodedCommand};
 
 /// The tags of the commands that [`rewrites`] can accept. Checking the tag first spares a post its decoding.
-const TAGS: [u8; 7] = [15, 18, 19, 20, 28, 29, 31];
+const TAGS: [u8; 9] = [9, 15, 18, 19, 20, 28, 29, 31, 34];
 
 /// Returns whether a channel's command may rewrite a stream.
 #[must_use]
@@ -31,7 +31,14 @@ fn rewrites(command: &Command<'_>) -> bool {
         Command::Append(append)
         | Command::CheckedAppend(Checked(append))
         | Command::SocketAppend(SocketAppend { append, .. }) => append.is_end,
-        Command::Stop(_) | Command::ExpireStream(_) => true,
+        Command::Stop(_) | Command::ExpireStream(_) | Command::Cancel(_) => true,
+        Command::Act(act) => matches!(
+            act.action,
+            Action::Complete {
+                keeps_text: true,
+                ..
+            }
+        ),
         _ => false,
     }
 }

@@ -170,6 +170,7 @@ pub(super) fn delete(
             rows.delete(Table::State, keys::server_id(&server.id));
             log(rows, Deletion::Server(server.id))?;
             quotas::set(rows, server.id, Quota::default())?;
+            super::agents::remove_all(rows, server.id)?;
         }
         Record::Channel(place, channel) => {
             remove_channel(rows, keys::channel(&place), &channel, &mut holders)?;

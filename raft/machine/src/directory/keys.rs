@@ -51,6 +51,9 @@
 //! | `3b` | the revision of the last quota change |
 //! | `3c` slot u64 BE | a revision, and the server whose quota changed in it |
 //! | `3e` | the dead nodes that the cluster replaces or has replaced |
+//! | `3f` scope, name | an agent of a server |
+//! | `40` day u64 BE, caller (16 bytes) | the number of calls of an agent by a user |
+//! | `40` day u64 BE, caller, message (16 bytes each) | a counted call |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -107,6 +110,8 @@ const MARK_COUNT_TAG: u8 = 0x3d;
 const QUOTA_REVISION_TAG: u8 = 0x3b;
 const QUOTA_CHANGE_TAG: u8 = 0x3c;
 const REPLACED_TAG: u8 = 0x3e;
+const AGENT_TAG: u8 = 0x3f;
+const AGENT_CALLS_TAG: u8 = 0x40;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -280,6 +285,18 @@ pub(super) fn retention_revision() -> Vec<u8> {
 
 pub(super) fn retention_change(revision: u64) -> Vec<u8> {
     key(RETENTION_CHANGE_TAG, &[&revision.to_be_bytes()])
+}
+
+pub(super) fn agent(server: [u8; 16], name: &str) -> Vec<u8> {
+    scoped(AGENT_TAG, Scope::Server(server), name.as_bytes())
+}
+
+pub(super) fn agent_calls(day: u64, rest: &[u8]) -> Vec<u8> {
+    [&[AGENT_CALLS_TAG][..], &day.to_be_bytes(), rest].concat()
+}
+
+pub(super) fn all_agent_calls() -> KeyRange {
+    KeyRange::with_prefix(vec![AGENT_CALLS_TAG], None)
 }
 
 pub(super) fn quota_revision() -> Vec<u8> {

@@ -10,6 +10,7 @@
 //! - Each node's counts of replicas and preferred leaderships match the channels' voters, even after the
 //!   node is removed.
 
+pub mod agents;
 pub mod ban_copies;
 pub mod deletion;
 pub mod departures;
@@ -95,6 +96,8 @@ pub const MARKS_LEVEL: u32 = 11;
 pub const QUOTA_LEVEL: u32 = 11;
 /// The feature level that introduced [`Replace`] and [`Undrain`].
 pub const REPLACEMENT_LEVEL: u32 = 11;
+/// The feature level that introduced leases, streamed replies and the agents of servers.
+pub const WORK_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

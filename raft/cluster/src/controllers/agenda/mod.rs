@@ -11,6 +11,7 @@
 //! Correctness does not depend on which node acts: the state machine delivers each message once and allows
 //! one attempt per job at a time.
 
+pub(crate) mod cancel;
 pub(crate) mod process;
 pub(crate) mod run;
 mod timetable;

@@ -5,6 +5,7 @@
 //! hibernating group wakes on it without an election. The other replicas check again a little later, and take
 //! over if the work is still pending.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use accord_machine::channel::Deliver;
 use accord_machine::channel::DeliverRejection;
 use accord_machine::channel::ExpireStream;
 use accord_machine::channel::Extended;
+use accord_machine::channel::JOBS_MAX;
 use accord_machine::channel::JobRow;
 use accord_machine::channel::ScheduledRow;
 use accord_machine::channel::Stage;
@@ -51,8 +53,6 @@ const DELIVERIES_MAX: usize = 64;
 const START_GRACE_MS: u64 = 10_000;
 /// The timeout for finding a group's leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
-/// An upper bound on the number of jobs that a channel stores.
-const JOBS_MAX: usize = channel::JOBS_LIVE_MAX + channel::JOBS_ENDED_MAX + 1;
 
 /// Processes a group's due work. If `is_late` is set, this node does so even if another node is responsible.
 pub(super) async fn process(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> ProcessResult {
@@ -178,10 +178,9 @@ fn has_overdue_work(
     }
     let jobs = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let is_left = |row: &JobRow| match row.stage {
-        Stage::Pending | Stage::Waiting => waits::is_over(row.due_ms, now_ms),
         // Only the leader's executor knows whether an attempt of the current term is still running.
         Stage::Running { term: of, node } => (of, node) != (term, leader),
-        Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
+        _ => should_offer(row, now_ms),
     };
     Ok(jobs.iter().any(|(_, row)| is_left(row)))
 }
@@ -395,7 +394,7 @@ fn dispatch_jobs(
     now_ms: u64,
 ) -> Result<DispatchResult, ReadError> {
     let rows = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
-    let live: Vec<_> = rows.into_iter().filter(|(_, row)| is_live(row)).collect();
+    let live: Vec<_> = rows.into_iter().filter(|(_, row)| row.is_live()).collect();
     let ids: BTreeSet<Uuid> = live
         .iter()
         .map(|(_, row)| Uuid::from_bytes(row.id))
@@ -407,9 +406,9 @@ fn dispatch_jobs(
     // The record has already been looked up. It is missing only briefly, while this node's directory lags.
     let channel = group.record().ok_or(ReadError::NoLeader)?;
     let mut dispatched = DispatchResult::Nothing;
-    let mut busy_agents = BTreeSet::new();
+    let turns = serial_turns(timers, &live, now_ms);
     for (seq, row) in live {
-        if timers.is_serial(&row.agent) && !busy_agents.insert(row.agent.clone()) {
+        if turns.get(&row.agent).is_some_and(|turn| *turn != seq) {
             // The end of the earlier job changes the agenda, which runs this function again.
             if dispatched == DispatchResult::Nothing {
                 dispatched = DispatchResult::All;
@@ -430,23 +429,34 @@ fn dispatch_jobs(
     Ok(dispatched)
 }
 
+/// Returns the job whose turn it is for each serial agent: the one in progress, or else the first that is not paused.
+fn serial_turns(timers: &Timers, live: &[(u64, JobRow)], now_ms: u64) -> BTreeMap<String, u64> {
+    let is_in_progress = |row: &JobRow| matches!(row.stage, Stage::Running { .. } | Stage::Leased);
+    let in_progress = live.iter().filter(|(_, row)| is_in_progress(row));
+    let awake = (live.iter()).filter(|(_, row)| row.stage != Stage::Paused || row.due_ms <= now_ms);
+    let mut turns = BTreeMap::new();
+    for (seq, row) in in_progress.chain(awake) {
+        if timers.is_serial(&row.agent) && !turns.contains_key(&row.agent) {
+            turns.insert(row.agent.clone(), *seq);
+        }
+    }
+    turns
+}
+
 /// Whether to offer a job to the leader's executor.
 ///
 /// Running jobs are offered too. The attempt may belong to the leader of an earlier term, or this executor
 /// may have abandoned it. No other node would resume the job while this node leads.
 fn should_offer(row: &JobRow, now_ms: u64) -> bool {
     match row.stage {
-        Stage::Pending | Stage::Waiting => waits::is_over(row.due_ms, now_ms),
+        Stage::Pending | Stage::Waiting | Stage::Leased => waits::is_over(row.due_ms, now_ms),
+        Stage::Paused => row.due_ms <= now_ms,
         Stage::Running { .. } => true,
         Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
     }
 }
 
-fn is_live(row: &JobRow) -> bool {
-    !agenda::state_of(row).is_over()
-}
-
-/// Returns the next due time among the waiting jobs that are not due yet, the messages scheduled after
+/// Returns the next due time among the jobs that are not due yet, the messages scheduled after
 /// `after`, and the open streams.
 fn next_due(
     replica: &Replica,
@@ -457,9 +467,8 @@ fn next_due(
     let jobs = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let jobs = jobs
         .into_iter()
-        .filter(|(_, row)| matches!(row.stage, Stage::Waiting))
-        .map(|(_, row)| row.due_ms)
-        .filter(|due_ms| !waits::is_over(*due_ms, now_ms));
+        .filter(|(_, row)| row.is_live() && !should_offer(row, now_ms))
+        .map(|(_, row)| row.due_ms);
     let streams = channel::stream_deadlines(&replica.rows).map_err(storage_error)?;
     let streams = streams.into_iter().map(|(_, due_ms)| due_ms);
     Ok(jobs.chain(scheduled).chain(streams).min())
@@ -483,6 +492,7 @@ mod tests {
             stage,
             last_error: None,
             input: None,
+            work: None,
         }
     }
 

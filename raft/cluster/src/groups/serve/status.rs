@@ -8,6 +8,7 @@ use accord_transport::Rejection;
 
 use super::Purpose;
 use super::open;
+use crate::api::Topic;
 use crate::groups::Groups;
 use crate::groups::elections::CampaignQueue;
 use crate::groups::positions;
@@ -77,4 +78,8 @@ pub(crate) async fn positions(
     let ids = ids.into_iter().map(GroupId).collect();
     let found = positions::own(&groups.ctx, &groups.recovery, ids).await;
     Ok(found.map_err(Rejection::of)?.1)
+}
+
+pub(crate) async fn offer(groups: Arc<Groups>, _: NodeId, topic: Topic) -> Result<bool, Rejection> {
+    Ok(groups.timers.offers.poll(topic).await)
 }

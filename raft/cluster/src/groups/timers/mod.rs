@@ -4,6 +4,7 @@
 //! responsible for it. That includes jobs that this node completed, because a job's row does not record which
 //! node ended it.
 
+mod queues;
 pub(crate) mod waits;
 
 use std::collections::BTreeMap;
@@ -16,14 +17,25 @@ use std::sync::atomic::Ordering;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::api::Channel;
 use crate::api::Executor;
 use crate::api::Job;
+use crate::api::Route;
+use crate::api::Topic;
+use crate::groups::offers::Offers;
+pub(crate) use queues::QueuedJob;
+use queues::Queues;
 
 pub(crate) struct Timers {
     executor: Arc<dyn Executor>,
+    /// The dispatched jobs that wait for a worker. `offers` is updated under this lock.
+    queues: Mutex<Queues>,
+    pub(crate) offers: Offers,
+    /// Lets one search for jobs to cancel read at a time.
+    pub(crate) cancellations: tokio::sync::Mutex<()>,
     /// The latest pending notification of each group. Bounded by the number of open groups.
     notifications: Mutex<BTreeMap<GroupId, Notification>>,
     arrived: Notify,
@@ -53,6 +65,9 @@ impl Timers {
     pub(crate) fn new(executor: Arc<dyn Executor>) -> Self {
         Timers {
             executor,
+            queues: Mutex::default(),
+            offers: Offers::default(),
+            cancellations: tokio::sync::Mutex::default(),
             notifications: Mutex::default(),
             arrived: Notify::new(),
             dispatched: Mutex::default(),
@@ -98,7 +113,7 @@ impl Timers {
         let dispatched = lock(&self.dispatched).remove(&group);
         if let Some(dispatched) = dispatched {
             for job in dispatched.jobs {
-                self.executor.ended(dispatched.channel, job);
+                self.end_job(group, dispatched.channel, job);
             }
         }
     }
@@ -119,7 +134,7 @@ impl Timers {
             let (channel, was_handed) = (dispatched.channel, dispatched.jobs.remove(&job));
             drop(all);
             if was_handed {
-                self.executor.ended(channel, job);
+                self.end_job(group, channel, job);
             }
         }
     }
@@ -139,7 +154,49 @@ impl Timers {
             });
             dispatched.jobs.insert(job.id);
         }
-        self.executor.due(channel, job)
+        let route = self.executor.route(channel, &job);
+        let Route::Workers(topic) = route else {
+            self.dequeue(group, job.id);
+            return self.executor.due(channel, job);
+        };
+        let queued = QueuedJob {
+            server: channel.server,
+            channel: channel.id,
+            group: group.0,
+            id: job.id.into_bytes(),
+            seq: job.seq,
+            claims: job.claims(),
+        };
+        let mut queues = lock(&self.queues);
+        let is_queued = queues.add(topic, &job.username, queued, Instant::now());
+        self.offers.set(topic, queues.has_jobs(topic));
+        is_queued
+    }
+
+    /// Takes the next job of a topic for a worker.
+    pub(crate) fn take_job(&self, topic: Topic) -> Option<QueuedJob> {
+        let mut queues = lock(&self.queues);
+        let job = queues.take(topic, Instant::now());
+        self.offers.set(topic, queues.has_jobs(topic));
+        drop(queues);
+        // The worker's node may fail before it has claimed the job.
+        job.inspect(|job| self.left(GroupId(job.group)))
+    }
+
+    pub(crate) fn unclaimed_jobs(&self) -> usize {
+        lock(&self.queues).len()
+    }
+
+    fn end_job(&self, group: GroupId, channel: Uuid, job: Uuid) {
+        self.dequeue(group, job);
+        self.executor.ended(channel, job);
+    }
+
+    fn dequeue(&self, group: GroupId, job: Uuid) {
+        let mut queues = lock(&self.queues);
+        if let Some(topic) = queues.remove((group.0, job)) {
+            self.offers.set(topic, queues.has_jobs(topic));
+        }
     }
 
     /// Releases a group's dispatched jobs that are not in `live`.
@@ -156,7 +213,7 @@ impl Timers {
         }
         drop(all);
         for job in ended {
-            self.executor.ended(channel, job);
+            self.end_job(group, channel, job);
         }
     }
 
@@ -217,6 +274,7 @@ mod tests {
             due_ms: 0,
             created_ms: 0,
             last_error: None,
+            work: None,
         }
     }
 

@@ -8,13 +8,17 @@
 //! ```
 //!
 //! A claim starts the next attempt. Only the running attempt can finish the job or schedule a retry. A
-//! pending, running or waiting job can be cancelled.
+//! job can be cancelled until it ends.
+//!
+//! An attempt with a lease (`work.rs`) has two more states. It is *leased* while an outside service holds it, and
+//! *paused* while it waits for a time or a reply.
 //!
 //! Invariants:
 //! - A job ends once. A reply ends the job in the same commit, so a job has at most one reply.
 //! - Each attempt has one claimant, and attempt numbers are consecutive. Only a leader of a later term can
 //!   take over a running job.
-//! - At most [`JOBS_LIVE_MAX`] jobs are unfinished, and at most [`JOBS_ENDED_MAX`] ended jobs are retained.
+//! - A job is created only while fewer than [`JOBS_LIVE_MAX`] are unfinished and not paused. At most
+//!   [`JOBS_PAUSED_MAX`] are paused, and at most [`JOBS_ENDED_MAX`] ended jobs are retained.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -23,7 +27,8 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::super::keys;
-use super::super::ops::{AgentCall, CancelRejection, Claim, JobInput, JobRejection, Posted, Retry};
+use super::super::ops::{AgentCall, Claim, JobInput, JobRejection, Posted, Retry};
+use super::work::{LeaseHash, Work};
 use crate::{MachineError, Overlay, Row, View, codec};
 
 /// The maximum number of unfinished jobs. At this limit the agents are not keeping up, and new agent commands
@@ -33,6 +38,12 @@ pub const JOBS_LIVE_MAX: usize = 256;
 /// might hang, so the remaining capacity is reserved for agents that respond immediately, including the one
 /// that cancels jobs.
 pub const JOBS_EXTERNAL_MAX: usize = 240;
+/// The maximum number of paused jobs.
+pub const JOBS_PAUSED_MAX: usize = 1_024;
+/// The maximum number of jobs that a channel stores.
+pub const JOBS_MAX: usize = JOBS_LIVE_MAX + JOBS_PAUSED_MAX + JOBS_ENDED_MAX;
+/// The age up to which a job with a lease holds back trimming. Without a limit, heartbeats could suspend retention.
+const WORK_HOLD_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 /// The maximum number of ended jobs retained for listing. The oldest are deleted first.
 pub const JOBS_ENDED_MAX: usize = 256;
 /// The retention period of an ended job, by the channel's clock.
@@ -43,8 +54,10 @@ pub const REASON_BYTES_MAX: usize = 512;
 const JOB_VERSION: u8 = 1;
 /// Adds the input.
 const INPUT_VERSION: u8 = 2;
+/// Adds the work.
+const WORK_VERSION: u8 = 3;
 /// A due time that sorts before every real time.
-const DUE_IMMEDIATELY: u64 = 0;
+pub(in super::super) const DUE_IMMEDIATELY: u64 = 0;
 
 /// A stored job. Its key is the `seq` of the message that contains the agent command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +82,26 @@ pub struct JobRow {
     pub last_error: Option<String>,
     /// The input of the first attempt, if retries must repeat it.
     pub input: Option<JobInput>,
+    pub work: Option<Box<Work>>,
+}
+
+impl JobRow {
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.stage.ended_ms().is_none()
+    }
+
+    /// Returns whether an attempt is in progress under this lease, even if that has expired.
+    pub(in super::super) fn is_held_by(&self, lease: &LeaseHash) -> bool {
+        matches!(self.stage, Stage::Running { .. } | Stage::Leased)
+            && self.work.as_ref().is_some_and(|work| work.lease == *lease)
+    }
+
+    fn holds_back_trims(&self, clock_ms: u64) -> bool {
+        self.work.as_ref().is_none_or(|work| {
+            !work.is_orphan && clock_ms.saturating_sub(self.created_ms) < WORK_HOLD_MS_MAX
+        })
+    }
 }
 
 /// The state of a job. The position of a variant is its encoding, so add new ones at the end.
@@ -104,12 +137,20 @@ pub enum Stage {
         /// Unix milliseconds by the channel's clock.
         ended_ms: u64,
     },
+    /// An outside service holds the attempt until the due time.
+    Leased,
+    /// The attempt continues at the due time.
+    Paused,
 }
 
 impl Stage {
     fn ended_ms(&self) -> Option<u64> {
         match self {
-            Stage::Pending | Stage::Running { .. } | Stage::Waiting => None,
+            Stage::Pending
+            | Stage::Running { .. }
+            | Stage::Waiting
+            | Stage::Leased
+            | Stage::Paused => None,
             Stage::Done { ended_ms, .. }
             | Stage::Failed { ended_ms, .. }
             | Stage::Cancelled { ended_ms } => Some(*ended_ms),
@@ -122,8 +163,9 @@ impl Stage {
 pub(in super::super) struct Jobs {
     rows: BTreeMap<u64, JobRow>,
     seqs: BTreeMap<[u8; 16], u64>,
-    /// The due time and `seq` of each unfinished job.
+    /// The due time and `seq` of each unfinished job that is not paused.
     live: BTreeSet<(u64, u64)>,
+    paused: BTreeSet<(u64, u64)>,
     /// The end time and `seq` of each ended job.
     ended: BTreeSet<(u64, u64)>,
     /// The number of running jobs.
@@ -135,11 +177,11 @@ impl Jobs {
     pub(super) fn load(view: &dyn View, count: u32) -> Result<Self, MachineError> {
         let mut all = Self::default();
         if count > 0 {
-            for (seq, row) in jobs(view, 0, JOBS_LIVE_MAX + JOBS_ENDED_MAX + 1)? {
+            for (seq, row) in jobs(view, 0, JOBS_MAX + 1)? {
                 all.update_memory(seq, row);
             }
         }
-        match all.len() == count && all.live.len() <= JOBS_LIVE_MAX {
+        match all.len() == count && all.live.len() <= JOBS_LIVE_MAX + JOBS_PAUSED_MAX {
             true => Ok(all),
             false => Err(MachineError::Row("jobs")),
         }
@@ -160,9 +202,49 @@ impl Jobs {
         self.live.len() >= most
     }
 
-    /// Returns the lowest `seq` among the commands of unfinished jobs.
-    pub(in super::super) fn first_live_seq(&self) -> Option<u64> {
-        self.live.iter().map(|(_, seq)| *seq).min()
+    pub(in super::super) fn has_too_many_paused(&self) -> bool {
+        self.paused.len() >= JOBS_PAUSED_MAX
+    }
+
+    /// Returns the lowest `seq` among the commands that a trim must keep.
+    pub(in super::super) fn first_held_seq(&self, clock_ms: u64) -> Option<u64> {
+        let seqs = self.live.iter().map(|(_, seq)| *seq);
+        seqs.filter(|seq| self.rows[seq].holds_back_trims(clock_ms))
+            .min()
+    }
+
+    /// Returns the unfinished jobs whose commands are at or below `seq`.
+    pub(in super::super) fn live_through(&self, seq: u64) -> Vec<(u64, JobRow)> {
+        let live = self.rows.range(..=seq).filter(|(_, row)| row.is_live());
+        live.map(|(seq, row)| (*seq, row.clone())).collect()
+    }
+
+    pub(in super::super) fn find_paused(
+        &self,
+        is_wanted: impl Fn(&JobRow) -> bool,
+    ) -> Option<(u64, JobRow)> {
+        let mut all = self.paused.iter().map(|(_, seq)| (*seq, &self.rows[seq]));
+        let found = all.find(|(_, row)| is_wanted(row));
+        found.map(|(seq, row)| (seq, row.clone()))
+    }
+
+    /// Returns the id of the unfinished job whose streamed reply is the message `seq`.
+    pub(in super::super) fn answered_by(&self, seq: u64) -> Option<[u8; 16]> {
+        let mut all = self
+            .live
+            .iter()
+            .chain(&self.paused)
+            .map(|(_, seq)| &self.rows[seq]);
+        let found = all.find(|row| {
+            row.work
+                .as_ref()
+                .is_some_and(|work| work.answer == Some(seq))
+        });
+        found.map(|row| row.id)
+    }
+
+    pub(super) fn next_pause_end(&self) -> Option<u64> {
+        self.paused.first().map(|(due_ms, _)| *due_ms)
     }
 
     pub(super) fn any_running(&self) -> bool {
@@ -200,6 +282,7 @@ impl Jobs {
             stage: Stage::Pending,
             last_error: None,
             input: None,
+            work: None,
         };
         self.set(overlay, command.seq, row);
     }
@@ -218,9 +301,14 @@ impl Jobs {
             // A later term means that the old claimant is no longer the leader. This claim fences off its
             // result.
             Stage::Running { term, .. } => claim.term > term,
-            Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
+            Stage::Done { .. }
+            | Stage::Failed { .. }
+            | Stage::Cancelled { .. }
+            | Stage::Leased
+            | Stage::Paused => false,
         };
-        if !is_free || row.attempt.checked_add(1) != Some(claim.attempt) {
+        // A job that has had a lease may have a streamed reply, which only an attempt with a lease can end.
+        if !is_free || row.work.is_some() || row.attempt.checked_add(1) != Some(claim.attempt) {
             return Err(JobRejection::Superseded);
         }
         let row = JobRow {
@@ -240,7 +328,7 @@ impl Jobs {
     /// Returns whether this attempt of this agent is running. The check rejects replies from stale attempts.
     pub(in super::super) fn runs(&self, job: &[u8; 16], attempt: u32, agent: &str) -> bool {
         self.running(job, attempt)
-            .is_some_and(|(_, row)| row.agent == agent)
+            .is_some_and(|(_, row)| row.agent == agent && row.work.is_none())
     }
 
     pub(in super::super) fn retry(
@@ -282,30 +370,6 @@ impl Jobs {
         }
     }
 
-    pub(in super::super) fn cancel(
-        &mut self,
-        overlay: &mut Overlay<'_>,
-        clock_ms: u64,
-        job: &[u8; 16],
-    ) -> Result<(), CancelRejection> {
-        match self.find(job).map(|(_, row)| row.stage) {
-            None => Err(CancelRejection::NotFound),
-            Some(Stage::Cancelled { .. }) => Ok(()),
-            Some(Stage::Done { .. } | Stage::Failed { .. }) => Err(CancelRejection::Ended),
-            Some(Stage::Pending | Stage::Running { .. } | Stage::Waiting) => {
-                let ended_ms = clock_ms;
-                self.end(overlay, job, Stage::Cancelled { ended_ms }, None);
-                Ok(())
-            }
-        }
-    }
-
-    /// Returns whether the job exists and is unfinished, in which case [`Jobs::cancel`] ends it.
-    pub(in super::super) fn is_live(&self, job: &[u8; 16]) -> bool {
-        self.find(job)
-            .is_some_and(|(_, row)| row.stage.ended_ms().is_none())
-    }
-
     /// Returns the rejection for an operation whose attempt is not running.
     pub(in super::super) fn stale_attempt_rejection(&self, job: &[u8; 16]) -> JobRejection {
         match self.find(job) {
@@ -328,7 +392,11 @@ impl Jobs {
         }
     }
 
-    fn find(&self, job: &[u8; 16]) -> Option<(u64, &JobRow)> {
+    pub(in super::super) fn at(&self, seq: u64) -> Option<&JobRow> {
+        self.rows.get(&seq)
+    }
+
+    pub(in super::super) fn find(&self, job: &[u8; 16]) -> Option<(u64, &JobRow)> {
         let seq = *self.seqs.get(job)?;
         Some((seq, self.rows.get(&seq)?))
     }
@@ -339,20 +407,25 @@ impl Jobs {
     }
 
     /// Updates a job in memory and in its row. Every update goes through this function.
-    fn set(&mut self, overlay: &mut Overlay<'_>, seq: u64, row: JobRow) {
+    pub(in super::super) fn set(&mut self, overlay: &mut Overlay<'_>, seq: u64, row: JobRow) {
         overlay.put(Table::State, keys::job(seq), encode_row(&row));
         self.update_memory(seq, row);
     }
 
     fn update_memory(&mut self, seq: u64, row: JobRow) {
         let runs = |row: &JobRow| usize::from(matches!(row.stage, Stage::Running { .. }));
-        if let Some(before) = self.rows.get(&seq) {
+        // Most appends change nothing that the agenda's controller acts on.
+        let timing = |row: &JobRow| (row.stage, row.due_ms, row.attempt);
+        let before = self.rows.get(&seq);
+        self.revision += u64::from(before.map(timing) != Some(timing(&row)));
+        if let Some(before) = before {
             self.live.remove(&(before.due_ms, seq));
+            self.paused.remove(&(before.due_ms, seq));
             self.running -= runs(before);
         }
         self.running += runs(&row);
-        self.revision += 1;
         match row.stage.ended_ms() {
+            None if row.stage == Stage::Paused => self.paused.insert((row.due_ms, seq)),
             None => self.live.insert((row.due_ms, seq)),
             Some(ended_ms) => self.ended.insert((ended_ms, seq)),
         };
@@ -377,8 +450,14 @@ pub fn jobs(view: &dyn View, after: u64, limit: usize) -> Result<Vec<(u64, JobRo
 /// # Errors
 /// If the rows cannot be read.
 pub fn job(view: &dyn View, id: &[u8; 16]) -> Result<Option<(u64, JobRow)>, MachineError> {
-    let all = jobs(view, 0, JOBS_LIVE_MAX + JOBS_ENDED_MAX)?;
+    let all = jobs(view, 0, JOBS_MAX)?;
     Ok(all.into_iter().find(|(_, row)| row.id == *id))
+}
+
+pub(super) fn job_at(view: &dyn View, seq: u64) -> Result<Option<JobRow>, MachineError> {
+    let row = view.get(Table::State, &keys::job(seq))?;
+    row.map(|row| decode_row(&row).ok_or(MachineError::Row("job")))
+        .transpose()
 }
 
 /// Encodes a job row without the term and node of its running attempt. Returns `None` if `row` is damaged.
@@ -410,6 +489,7 @@ fn encode_row(row: &JobRow) -> Vec<u8> {
         stage,
         last_error,
         input,
+        work,
     } = row;
     let plain = (
         id,
@@ -422,16 +502,18 @@ fn encode_row(row: &JobRow) -> Vec<u8> {
         stage,
         last_error,
     );
-    match input {
-        None => codec::encode_record(JOB_VERSION, &plain),
-        Some(_) => codec::encode_record(INPUT_VERSION, &(plain, input)),
+    match (input, work) {
+        (None, None) => codec::encode_record(JOB_VERSION, &plain),
+        (Some(_), None) => codec::encode_record(INPUT_VERSION, &(plain, input)),
+        (_, Some(_)) => codec::encode_record(WORK_VERSION, &((plain, input), work)),
     }
 }
 
 fn decode_row(value: &[u8]) -> Option<JobRow> {
-    let (plain, input) = match value.first() {
-        Some(&INPUT_VERSION) => codec::decode_record(INPUT_VERSION, value).ok()?,
-        _ => (codec::decode_record(JOB_VERSION, value).ok()?, None),
+    let ((plain, input), work) = match value.first() {
+        Some(&WORK_VERSION) => codec::decode_record(WORK_VERSION, value).ok()?,
+        Some(&INPUT_VERSION) => (codec::decode_record(INPUT_VERSION, value).ok()?, None),
+        _ => ((codec::decode_record(JOB_VERSION, value).ok()?, None), None),
     };
     let (id, agent, username, attempt, attempts_max, created_ms, due_ms, stage, last_error) = plain;
     Some(JobRow {
@@ -445,11 +527,12 @@ fn decode_row(value: &[u8]) -> Option<JobRow> {
         stage,
         last_error,
         input,
+        work,
     })
 }
 
 /// Truncates a failure reason to `REASON_BYTES_MAX`, at a character boundary.
-fn truncate_reason(reason: &str) -> String {
+pub(in super::super) fn truncate_reason(reason: &str) -> String {
     let mut end = reason.len().min(REASON_BYTES_MAX);
     while !reason.is_char_boundary(end) {
         end -= 1;
@@ -475,6 +558,7 @@ mod tests {
             stage,
             last_error: Some("r".to_owned()),
             input: None,
+            work: None,
         }
     }
 
@@ -498,6 +582,25 @@ mod tests {
         check(Stage::Done { reply, ended_ms }, &[3, 6, 251, 44, 1]);
         check(Stage::Failed { reply, ended_ms }, &[4, 6, 251, 44, 1]);
         check(Stage::Cancelled { ended_ms }, &[5, 251, 44, 1]);
+        check(Stage::Leased, &[6]);
+        check(Stage::Paused, &[7]);
+    }
+
+    #[test]
+    fn only_a_row_with_work_has_the_third_version() {
+        let mut row = row(Stage::Leased);
+        let plain = encode_row(&row);
+        let mut work = Box::<Work>::default();
+        (work.claims, work.lease, work.answer) = (2, [9; 16], Some(5));
+        work.terms.lease_ms = 100;
+        row.work = Some(work);
+        let tail = [100, 0, 0, 0, 0, 1, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        let value = encode_row(&row);
+        assert_eq!(
+            value,
+            [&[3], &plain[1..], &[0, 1, 2, 0], &[9; 16], &tail].concat()
+        );
+        assert_eq!(decode_row(&value), Some(row));
     }
 
     #[test]

@@ -15,12 +15,13 @@ mod scheduled;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod work;
 
+pub(super) use jobs::{DUE_IMMEDIATELY, Jobs, truncate_reason, without_claimant};
 pub use jobs::{
-    JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX, JOBS_LIVE_MAX, JobRow,
-    REASON_BYTES_MAX, Stage, job, jobs,
+    JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX, JOBS_LIVE_MAX, JOBS_MAX,
+    JOBS_PAUSED_MAX, JobRow, REASON_BYTES_MAX, Stage, job, jobs,
 };
-pub(super) use jobs::{Jobs, without_claimant};
 pub(super) use scheduled::Schedules;
 pub(super) use scheduled::due_index;
 pub use scheduled::{
@@ -29,6 +30,11 @@ pub use scheduled::{
 };
 use streams::Streams;
 pub use streams::{STREAM_IDLE_MS_MAX, STREAMS_MAX, stream_deadlines};
+pub(super) use work::draft_append;
+pub use work::{
+    CHECKPOINT_BYTES_MAX, DRAFT_APPENDS_MAX, JobDetail, LEASE_MS_MAX, LeaseHash, Outcome, Question,
+    Terms, Usage, WAIT_MS_MAX, WAITS_MAX, Work, job_detail,
+};
 
 use super::Head;
 use crate::{MachineError, View};
@@ -38,7 +44,7 @@ use crate::{MachineError, View};
 pub struct AgendaSummary {
     /// The earliest due time of any job, scheduled message or stream, in Unix milliseconds. It may be in the past.
     pub due_ms: Option<u64>,
-    /// The earliest due time of any job.
+    /// The earliest due time of any job that is not paused.
     pub jobs_due_ms: Option<u64>,
     /// Whether any job is running.
     pub runs: bool,
@@ -69,6 +75,7 @@ impl Agenda {
         AgendaSummary {
             due_ms: jobs
                 .into_iter()
+                .chain(self.jobs.next_pause_end())
                 .chain(scheduled)
                 .chain(self.streams.next_due())
                 .min(),

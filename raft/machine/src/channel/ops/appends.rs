@@ -114,20 +114,7 @@ impl ChannelOp for SocketAppend<'_> {
 /// Rejects a repeated index unless the message has that text.
 impl ChannelOp for Checked<Append<'_>> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        let (append, before) = (&self.0, state.head.pos());
-        let changed = or_reject!(append.apply(state)?);
-        let row = or_reject!(state.target(append.seq)?);
-        if changed.pos > before {
-            append.record(state, &row, changed.pos)?;
-            return Ok(Ok(changed));
-        }
-        if state.batch.compared >= COMPARED_MAX {
-            return Ok(Err(ChangeRejection::Overloaded));
-        }
-        Ok(match append.is_stored(state, &row)? {
-            true => Ok(changed),
-            false => Err(ChangeRejection::IndexReused),
-        })
+        self.0.add_checked(state, Some(self.0.author))
     }
 
     fn clear_text(&mut self) {
@@ -166,6 +153,28 @@ impl State<'_, '_> {
 }
 
 impl Append<'_> {
+    /// Like [`Append::add`], and compares a repeat.
+    pub(super) fn add_checked(
+        &self,
+        state: &mut State<'_, '_>,
+        author: Option<&str>,
+    ) -> ApplyResult<Self> {
+        let before = state.head.pos();
+        let changed = or_reject!(self.add(state, author)?);
+        let row = or_reject!(state.target(self.seq)?);
+        if changed.pos > before {
+            self.record(state, &row, changed.pos)?;
+            return Ok(Ok(changed));
+        }
+        if state.batch.compared >= COMPARED_MAX {
+            return Ok(Err(ChangeRejection::Overloaded));
+        }
+        Ok(match self.is_stored(state, &row)? {
+            true => Ok(changed),
+            false => Err(ChangeRejection::IndexReused),
+        })
+    }
+
     /// Adds this append to its page. `row` already includes it.
     fn record(
         &self,

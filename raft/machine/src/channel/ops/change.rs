@@ -152,7 +152,7 @@ impl State<'_, '_> {
         self.publish(seq, kind)
     }
 
-    /// Advances the head to a new change. An operation calls this at most once.
+    /// Advances the head to a new change. An operation makes at most one change whose text a replay reads from the log.
     pub(in crate::channel) fn publish(&mut self, seq: u64, kind: ChangeKind) -> Changed {
         let pos = self.head.pos().next_change();
         self.head.extension.changed_at = pos;

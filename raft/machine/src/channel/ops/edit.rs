@@ -174,7 +174,9 @@ impl ChannelOp for Delete<'_> {
         row.set_body(state.rows, self.seq, Body::default());
         (row.is_deleted, row.edited, row.stream) = (true, None, None);
         state.agenda.streams.close(state.rows, self.seq);
-        Ok(Ok(state.change(self.seq, row, ChangeKind::Deleted)))
+        let changed = state.change(self.seq, row, ChangeKind::Deleted);
+        state.end_job_of_message(self.seq, true)?;
+        Ok(Ok(changed))
     }
 }
 

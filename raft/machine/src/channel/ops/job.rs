@@ -165,7 +165,7 @@ impl ChannelOp for Fail<'_> {
     }
 }
 
-/// Ends a job without a reply. Cancelling a cancelled job succeeds.
+/// Ends a job without a reply, or interrupts its streamed reply. Cancelling a cancelled job succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Cancel {
     pub job: [u8; 16],
@@ -189,12 +189,12 @@ impl Operation for Cancel {
 
 impl ChannelOp for Cancel {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        if state.agenda.jobs.is_live(&self.job) {
-            state.batch.cancelled.push(self.job);
-        }
-        Ok(state
-            .agenda
-            .jobs
-            .cancel(state.rows, state.head.clock_ms, &self.job))
+        Ok(
+            match state.agenda.jobs.find(&self.job).map(|(_, row)| row.stage) {
+                None => Err(CancelRejection::NotFound),
+                Some(Stage::Done { .. } | Stage::Failed { .. }) => Err(CancelRejection::Ended),
+                Some(_) => Ok(state.cancel_job(&self.job)?),
+            },
+        )
     }
 }

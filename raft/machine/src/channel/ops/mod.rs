@@ -3,6 +3,8 @@
 //! Invariant: an operation that adds a message contains the whole message and returns it from
 //! [`ChannelOp::message`]. An index row and its log entry are then enough to read the message again.
 
+mod act;
+mod answer;
 mod appends;
 mod attempt;
 mod ban;
@@ -11,6 +13,7 @@ mod checked;
 mod edit;
 mod extended;
 mod job;
+mod lease;
 mod post;
 mod react;
 mod schedule;
@@ -18,6 +21,7 @@ mod stream;
 mod transact;
 mod trim;
 
+pub use act::*;
 pub use appends::*;
 pub use attempt::*;
 pub use ban::*;
@@ -27,6 +31,7 @@ pub use checked::*;
 pub use edit::*;
 pub use extended::*;
 pub use job::*;
+pub use lease::*;
 pub use post::*;
 pub use react::*;
 pub use schedule::*;
@@ -80,6 +85,8 @@ commands! {
         CheckedTrim(Checked<Trim>),
         SocketAppend(SocketAppend<'a>),
         CopyBans(CopyBans<'a>),
+        ClaimLease(ClaimLease),
+        Act(Act<'a>),
     }
 }
 
@@ -101,7 +108,7 @@ pub trait ChannelOp: Operation {
     /// implement this.
     fn clear_text(&mut self) {}
 
-    /// Removes a transaction from the operation, for erasure.
+    /// Removes a transaction or a checkpoint from the operation, for erasure.
     fn clear_state(&mut self) {}
 }
 

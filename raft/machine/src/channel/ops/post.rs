@@ -163,6 +163,11 @@ impl Post<'_> {
                 .agenda
                 .jobs
                 .create(state.rows, &posted, self.username, call);
+        } else if (self.reply_to.is_some() || extras.thread.is_some())
+            && !extras.is_streaming
+            && extras.timestamp_ms.is_none()
+        {
+            state.answer_question(self, extras.thread);
         }
         Ok(Ok(posted))
     }

@@ -35,7 +35,18 @@ impl Operation for Append<'_> {
 
 impl ChannelOp for Append<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        let mut row = or_reject!(state.target_of(self.seq, Some(self.author))?);
+        self.add(state, Some(self.author))
+    }
+
+    fn clear_text(&mut self) {
+        self.text = "";
+    }
+}
+
+impl Append<'_> {
+    /// Appends to a stream of `author`, or to a job's reply if that is `None`.
+    pub(super) fn add(&self, state: &mut State<'_, '_>, author: Option<&str>) -> ApplyResult<Self> {
+        let mut row = or_reject!(state.target_of(self.seq, author)?);
         if row.is_deleted {
             return Ok(Err(ChangeRejection::Deleted));
         }
@@ -70,6 +81,7 @@ impl ChannelOp for Append<'_> {
         stream.append(state.rows, self.seq, self.text);
         match self.is_end {
             true => state.end_stream(self.seq, &mut row, StreamStage::Ended)?,
+            false if author.is_none() => {}
             false => state
                 .agenda
                 .streams
@@ -81,10 +93,6 @@ impl ChannelOp for Append<'_> {
             is_end: self.is_end,
         };
         Ok(Ok(state.change(self.seq, row, kind)))
-    }
-
-    fn clear_text(&mut self) {
-        self.text = "";
     }
 }
 
@@ -108,7 +116,11 @@ impl ChannelOp for Stop<'_> {
         Ok(match row.stream {
             _ if row.is_deleted => Err(ChangeRejection::Deleted),
             None => Err(ChangeRejection::NotStreaming),
-            Some(_) => Ok(state.interrupt(self.seq, row)?),
+            Some(_) => {
+                let changed = state.interrupt(self.seq, row)?;
+                state.end_job_of_message(self.seq, false)?;
+                Ok(changed)
+            }
         })
     }
 }
@@ -137,7 +149,11 @@ impl ChannelOp for ExpireStream {
 }
 
 impl State<'_, '_> {
-    fn interrupt(&mut self, seq: u64, mut row: MessageRow) -> Result<Changed, MachineError> {
+    pub(super) fn interrupt(
+        &mut self,
+        seq: u64,
+        mut row: MessageRow,
+    ) -> Result<Changed, MachineError> {
         let Some(index) = row.open_stream().map(|stream| stream.next_index) else {
             return Ok(self.unchanged());
         };

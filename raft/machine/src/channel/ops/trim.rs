@@ -25,7 +25,8 @@ const SWEEP_BYTES_MAX: usize = 4 << 20;
 const PAGE_ROWS: usize = 256;
 const TEXT_PAGE_ROWS: usize = 16;
 
-/// Removes the messages up to `through`, but not the command of an unfinished job or any message after it.
+/// Removes the messages up to `through`, but not the command of an unfinished job or any message after it. A job that
+/// is paused, or has had leases for a long time, loses its command instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Trim {
     pub through: u64,
@@ -54,7 +55,7 @@ impl ChannelOp for Trim {
         let unneeded = state
             .agenda
             .jobs
-            .first_live_seq()
+            .first_held_seq(state.head.clock_ms)
             .map_or(state.head.seq, |seq| seq - 1);
         let through = self.through.min(unneeded);
         if through >= state.head.oldest() {
@@ -63,6 +64,7 @@ impl ChannelOp for Trim {
                 state.set_checked_trim(last.timestamp_ms);
             }
             state.agenda.streams.close_through(state.rows, through);
+            state.orphan_jobs_through(through);
             let changed = state.publish(through + 1, ChangeKind::Trimmed);
             let extension = &mut state.head.extension;
             extension.trimmed = through;

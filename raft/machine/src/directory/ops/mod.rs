@@ -1,5 +1,6 @@
 //! The operations of the directory.
 
+mod agent;
 mod backup;
 mod ban;
 mod cluster;
@@ -14,6 +15,7 @@ mod replace;
 mod rule;
 mod update;
 
+pub use agent::*;
 pub use backup::*;
 pub use ban::*;
 pub use cluster::*;
@@ -61,6 +63,8 @@ commands! {
         UpdateWithQuota(UpdateWithQuota<'a>),
         Undrain(Undrain<'a>),
         Replace(Replace),
+        SetAgent(SetAgent<'a>),
+        CountCall(CountCall),
     }
 }
 

@@ -1,0 +1,151 @@
+//! Cancels the unfinished jobs of a user or an agent, after a ban or the agent's deletion.
+//!
+//! Each node checks its own replicas that have an agenda, and wakes only those with such a job. This is best effort, so
+//! the executor checks a job again when it is due.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_consensus::UnopenedRows;
+use accord_machine::ToCommand as _;
+use accord_machine::channel;
+use accord_machine::channel::Cancel;
+use accord_machine::directory;
+use accord_machine::directory::WORK_LEVEL;
+use accord_machine::directory::rules::Scope;
+use accord_storage::GroupId;
+use accord_transport::NodeId;
+use accord_transport::Rejection;
+use bincode::Decode;
+use bincode::Encode;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream;
+
+use crate::api::JobsOf;
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::groups::Groups;
+use crate::rpc::Request;
+use crate::rpc::format::Bincode;
+use crate::rpc::format::Empty;
+
+/// The time for which the caller waits. The nodes go on after it.
+const DEADLINE: Duration = Duration::from_secs(3);
+/// The number of index rows that are checked at a time, and of the channels that are woken at a time.
+const PAGE_ROWS: usize = 256;
+const WAKES_MAX: usize = 16;
+
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Selection {
+    pub(crate) scope: Scope,
+    pub(crate) name: String,
+    pub(crate) of: JobsOf,
+}
+
+pub(crate) struct CancelJobs;
+
+impl Request for CancelJobs {
+    const KIND: u8 = 53;
+    const LEVEL: u32 = WORK_LEVEL;
+    type Body = Bincode<Selection, 8_192>;
+    type Response = Empty;
+}
+
+/// A position in the due-time index.
+type Cursor = Option<(u64, GroupId)>;
+/// A group, and the ids of its selected jobs.
+type Found = (GroupId, Vec<[u8; 16]>);
+
+pub(crate) async fn everywhere(groups: &Arc<Groups>, selection: Selection) {
+    let peers = groups.ctx.peers();
+    let calls = peers
+        .iter()
+        .map(|peer| CancelJobs::call(peer, &selection, DEADLINE));
+    let own = tokio::spawn(serve(
+        Arc::clone(groups),
+        groups.ctx.node(),
+        selection.clone(),
+    ));
+    let _ = tokio::join!(join_all(calls), tokio::time::timeout(DEADLINE, own));
+}
+
+pub(crate) async fn serve(
+    groups: Arc<Groups>,
+    _: NodeId,
+    selection: Selection,
+) -> Result<(), Rejection> {
+    let (selection, mut after) = (Arc::new(selection), None);
+    loop {
+        let turn = groups.timers.cancellations.lock().await;
+        let (all, selection) = (Arc::clone(&groups), Arc::clone(&selection));
+        let page = accord_runtime::blocking(move || find(&all, &selection, after)).await;
+        drop(turn);
+        let (found, next) = page
+            .unwrap_or(Err(ReadError::Stopping))
+            .map_err(Rejection::of)?;
+        let cancelling =
+            stream::iter(found).for_each_concurrent(WAKES_MAX, |it| cancel(&groups, it));
+        cancelling.await;
+        after = next;
+        if after.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// Checks one page of the due-time index. Also returns the start of the next.
+fn find(
+    groups: &Groups,
+    selection: &Selection,
+    after: Cursor,
+) -> Result<(Vec<Found>, Cursor), ReadError> {
+    let (store, directory) = (&groups.ctx.store, groups.ctx.directory_rows());
+    let (ids, next): (Vec<GroupId>, _) = match selection.scope {
+        Scope::Channel(_, id) => {
+            let channel = directory::channel(&directory, &id).map_err(storage_error)?;
+            (
+                channel.map(|it| GroupId(it.group)).into_iter().collect(),
+                None,
+            )
+        }
+        Scope::All | Scope::Server(_) => {
+            let rows = store
+                .due(after, u64::MAX, PAGE_ROWS)
+                .map_err(storage_error)?;
+            let next = rows.get(PAGE_ROWS - 1).copied();
+            (rows.into_iter().map(|(_, id)| id).collect(), next)
+        }
+    };
+    let mut found = Vec::new();
+    for id in ids {
+        let channel = directory::channel_of_group(&directory, id.0).map_err(storage_error)?;
+        let is_elsewhere = |it: &directory::Channel| matches!(selection.scope, Scope::Server(server) if server != it.server);
+        if channel.as_ref().is_none_or(is_elsewhere) {
+            continue;
+        }
+        // The other replicas stand in for one that cannot be read.
+        let rows = channel::jobs(&UnopenedRows::new(store.clone(), id), 0, channel::JOBS_MAX);
+        let selected = rows.unwrap_or_default().into_iter().filter(|(_, row)| {
+            let is_asker = selection.of == JobsOf::AgentOrUser && row.username == selection.name;
+            row.is_live() && (is_asker || row.agent == selection.name)
+        });
+        let jobs: Vec<_> = selected.map(|(_, row)| row.id).collect();
+        if !jobs.is_empty() {
+            found.push((id, jobs));
+        }
+    }
+    Ok((found, next))
+}
+
+async fn cancel(groups: &Groups, (id, jobs): Found) {
+    let group = groups.get(id);
+    group.load_record();
+    group.touch();
+    if group.admit().is_ok() {
+        group.wake();
+        // The newest go first, because cancelling an older job would start the next one.
+        let submit = |job| group.lane().submit(Cancel { job }.to_command());
+        join_all(jobs.into_iter().rev().filter_map(submit)).await;
+    }
+}

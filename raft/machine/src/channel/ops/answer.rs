@@ -1,0 +1,97 @@
+//! Restarts and ends the streamed reply of a job.
+//!
+//! Such a stream has no deadline, because its job ends it. Its row names no author, so no user can append to it.
+
+use super::State;
+use crate::channel::message::ChangeKind;
+use crate::channel::message_row::{Body, MessageRow, Stream, StreamStage};
+use crate::{MachineError, Text};
+
+const NOT_OPEN: MachineError = MachineError::Row("answer");
+
+impl State<'_, '_> {
+    /// Makes the message that was just added an open stream.
+    pub(super) fn open_answer(&mut self) {
+        let row = MessageRow {
+            stream: Some(Stream::new(0)),
+            ..MessageRow::default()
+        };
+        self.store_row(self.head.seq, &row);
+    }
+
+    /// Returns the number of appends that a reply has had in all attempts.
+    pub(super) fn answer_appends(&self, seq: u64) -> Result<u64, MachineError> {
+        Ok(self.answer_row(seq)?.1.next_index)
+    }
+
+    /// Empties a reply for a new attempt.
+    pub(super) fn restart_answer(&mut self, seq: u64) -> Result<(), MachineError> {
+        let (mut row, stream) = self.answer_row(seq)?;
+        if stream.bytes > 0 {
+            let edited_ms = self.replace_answer(seq, &mut row, Body::default())?;
+            self.change(seq, row, ChangeKind::Restarted { edited_ms });
+        }
+        Ok(())
+    }
+
+    /// Returns the current text of a reply.
+    pub(super) fn answer_text(&mut self, seq: u64) -> Result<Text, MachineError> {
+        let original = self.original(seq)?.message;
+        Ok(self.answer_row(seq)?.0.body(self.rows, &original)?.text)
+    }
+
+    /// Ends a reply with this content. `streamed` is its current text.
+    pub(super) fn end_answer(
+        &mut self,
+        seq: u64,
+        streamed: &Text,
+        body: Body,
+    ) -> Result<(), MachineError> {
+        if body.text != *streamed || body.data.is_some() {
+            let mut row = self.answer_row(seq)?.0;
+            let edited_ms = self.replace_answer(seq, &mut row, body.clone())?;
+            let Body { text, data } = body.clone();
+            let edit = ChangeKind::Edited {
+                text,
+                data,
+                edited_ms,
+            };
+            self.change(seq, row, edit);
+        }
+        let (mut row, open) = self.answer_row(seq)?;
+        row.set_body(self.rows, seq, body);
+        if let Some(stream) = &mut row.stream {
+            (stream.stage, stream.next_index) = (StreamStage::Ended, open.next_index + 1);
+        }
+        let end = ChangeKind::Appended {
+            index: open.next_index,
+            text: Text::default(),
+            is_end: true,
+        };
+        self.change(seq, row, end);
+        Ok(())
+    }
+
+    /// Replaces the content of an open stream, as the next change. Returns the time of that edit.
+    fn replace_answer(
+        &mut self,
+        seq: u64,
+        row: &mut MessageRow,
+        body: Body,
+    ) -> Result<u64, MachineError> {
+        self.forget_appends(seq, 0)?;
+        let stream = row.stream.as_mut().ok_or(NOT_OPEN)?;
+        let replaced = std::mem::replace(&mut stream.bytes, body.text.len() as u64);
+        // The entry must be reviewed for erasure even if nothing is replaced, because it may hold the new text.
+        self.batch.transaction_bytes += 1 + usize::try_from(replaced).unwrap_or(0);
+        row.set_body(self.rows, seq, body);
+        row.edited = Some((self.head.pos().next_change(), self.head.clock_ms));
+        Ok(self.head.clock_ms)
+    }
+
+    fn answer_row(&self, seq: u64) -> Result<(MessageRow, Stream), MachineError> {
+        let row = MessageRow::find(self.rows, seq)?.ok_or(NOT_OPEN)?;
+        let stream = row.open_stream().ok_or(NOT_OPEN)?.clone();
+        Ok((row, stream))
+    }
+}

@@ -1,0 +1,184 @@
+//! Gives a job a lease, and keeps jobs consistent with the messages that they depend on (docs/adr/0053).
+//!
+//! Times come from the proposer. The channel's clock never goes back, so one leader with a fast clock would stop all
+//! leases from expiring.
+
+use bincode::{BorrowDecode, Encode};
+
+use super::{ChannelOp, JobInput, JobRejection, Post, State};
+use crate::channel::agenda::{
+    DUE_IMMEDIATELY, JobRow, LEASE_MS_MAX, LeaseHash, Stage, Terms, Work,
+};
+use crate::directory::WORK_LEVEL;
+use crate::{ApplyResult, MachineError, Operation};
+
+/// Starts the next attempt at a job, or continues its attempt after a wait. Repeating it changes nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct ClaimLease {
+    pub job: [u8; 16],
+    /// The number of leases that the job had when it was offered.
+    pub claims: u32,
+    pub lease: LeaseHash,
+    pub terms: Terms,
+    pub now_ms: u64,
+    /// The term and the id of the leader, if it runs the attempt itself. The next leader can then take the job over,
+    /// and the lease has no deadline until an outside service uses it.
+    pub runner: Option<(u64, u64)>,
+    pub input: Option<JobInput>,
+}
+
+impl Operation for ClaimLease {
+    const LEVEL: u32 = WORK_LEVEL;
+    type Output = ();
+    type Rejection = JobRejection;
+}
+
+impl ChannelOp for ClaimLease {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let Some((seq, row)) = state.agenda.jobs.find(&self.job) else {
+            return Ok(Err(JobRejection::NotFound));
+        };
+        if row.is_held_by(&self.lease) {
+            return Ok(Ok(()));
+        }
+        if !self.may_take(row) {
+            return Ok(Err(JobRejection::Superseded));
+        }
+        let mut row = row.clone();
+        let mut work = match row.work.take() {
+            Some(work) => work,
+            None => Box::new(Work {
+                thread: state.original(seq)?.message.thread(),
+                ..Work::default()
+            }),
+        };
+        let mut is_streamed = work.terms.is_streamed;
+        if row.stage == Stage::Paused {
+            let appends = &mut work.appends;
+            appends.earlier_offset.get_or_insert(appends.offset);
+            appends.offset = appends.count;
+        } else {
+            row.attempt += 1;
+            state.batch.transaction_bytes += work.clear_appends(state.rows, seq);
+            is_streamed = self.terms.is_streamed || work.answer.is_some();
+            if let Some(answer) = work.answer {
+                state.restart_answer(answer)?;
+            }
+        }
+        work.terms = Terms {
+            is_streamed,
+            ..self.terms
+        };
+        (work.claims, work.lease, work.question) = (self.claims + 1, self.lease, None);
+        work.checkpoint_revision = 0;
+        (row.stage, row.due_ms) = match self.runner {
+            Some((term, node)) => (Stage::Running { term, node }, DUE_IMMEDIATELY),
+            None => (
+                Stage::Leased,
+                self.now_ms.saturating_add(self.terms.lease_ms),
+            ),
+        };
+        (row.input, row.work) = (row.input.or(self.input), Some(work));
+        state.agenda.jobs.set(state.rows, seq, row);
+        Ok(Ok(()))
+    }
+}
+
+impl ClaimLease {
+    fn may_take(&self, row: &JobRow) -> bool {
+        let is_due = row.due_ms <= self.now_ms;
+        let is_free = match row.stage {
+            Stage::Pending | Stage::Waiting => true,
+            Stage::Running { term, .. } => self.runner.is_some_and(|(own, _)| own > term),
+            // Only a clock that ran ahead sets a deadline beyond the longest lease.
+            Stage::Leased => is_due || row.due_ms - self.now_ms > LEASE_MS_MAX + 60_000,
+            Stage::Paused => is_due,
+            Stage::Done { .. } | Stage::Failed { .. } | Stage::Cancelled { .. } => false,
+        };
+        is_free && row.work.as_ref().map_or(0, |work| work.claims) == self.claims
+    }
+}
+
+impl State<'_, '_> {
+    /// Makes the message that was just added the input of the job whose question it answers, if there is one.
+    pub(super) fn answer_question(&mut self, post: &Post<'_>, thread: Option<u64>) {
+        let is_answered = |row: &JobRow| {
+            let question = row.work.as_ref().and_then(|work| work.question);
+            row.username == post.username
+                && question.is_some_and(|it| post.reply_to == Some(it.id) || thread == Some(it.seq))
+        };
+        if let Some((seq, mut row)) = self.agenda.jobs.find_paused(is_answered)
+            && let Some(work) = &mut row.work
+        {
+            (work.question, work.input) = (None, Some(self.head.seq));
+            row.due_ms = DUE_IMMEDIATELY;
+            self.agenda.jobs.set(self.rows, seq, row);
+        }
+    }
+
+    /// Cancels a job, and interrupts its streamed reply. Does nothing if the job has ended.
+    pub(super) fn cancel_job(&mut self, job: &[u8; 16]) -> Result<(), MachineError> {
+        let found = self.agenda.jobs.find(job);
+        let Some((seq, row)) = found.filter(|(_, row)| row.is_live()) else {
+            return Ok(());
+        };
+        let mut row = row.clone();
+        row.stage = Stage::Cancelled {
+            ended_ms: self.head.clock_ms,
+        };
+        self.erase_job_texts(seq, &mut row);
+        let answer = row.work.as_ref().and_then(|work| work.answer);
+        self.agenda.jobs.set(self.rows, seq, row);
+        self.batch.cancelled.push(*job);
+        if let Some(answer) = answer
+            && let Ok(message) = self.target(answer)?
+        {
+            self.interrupt(answer, message)?;
+        }
+        Ok(())
+    }
+
+    /// Cancels the job whose reply has been stopped or deleted, or orphans the paused one whose command is deleted.
+    pub(super) fn end_job_of_message(
+        &mut self,
+        seq: u64,
+        is_deleted: bool,
+    ) -> Result<(), MachineError> {
+        if let Some(job) = self.agenda.jobs.answered_by(seq) {
+            return self.cancel_job(&job);
+        }
+        let paused = self.agenda.jobs.at(seq);
+        if let Some(row) = paused.filter(|row| is_deleted && row.stage == Stage::Paused) {
+            self.orphan_job(seq, row.clone());
+        }
+        Ok(())
+    }
+
+    /// Orphans the unfinished jobs whose commands a trim has removed.
+    pub(super) fn orphan_jobs_through(&mut self, through: u64) {
+        for (seq, mut row) in self.agenda.jobs.live_through(through) {
+            if let Some(work) = &mut row.work {
+                work.answer.take_if(|answer| *answer <= through);
+                self.orphan_job(seq, row);
+            }
+        }
+    }
+
+    /// Makes a job due, so that the leader posts its failure notice.
+    pub(super) fn orphan_job(&mut self, seq: u64, mut row: JobRow) {
+        self.erase_job_texts(seq, &mut row);
+        if let Some(work) = &mut row.work
+            && !std::mem::replace(&mut work.is_orphan, true)
+        {
+            (row.stage, row.due_ms, work.question) = (Stage::Waiting, DUE_IMMEDIATELY, None);
+        }
+        self.agenda.jobs.set(self.rows, seq, row);
+    }
+
+    pub(super) fn erase_job_texts(&mut self, seq: u64, row: &mut JobRow) {
+        if let Some(work) = &mut row.work {
+            self.batch.transaction_bytes +=
+                work.set_checkpoint(self.rows, seq, None) + work.clear_appends(self.rows, seq);
+        }
+    }
+}
