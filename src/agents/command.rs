@@ -110,7 +110,7 @@ mod tests {
                 backoff: Duration::ZERO,
                 backoff_max: Duration::ZERO,
             },
-            concurrency: 1,
+            ..AgentConfig::default_worker()
         }
     }
 

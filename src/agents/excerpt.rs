@@ -16,7 +16,6 @@ use super::question::Line;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::AttemptContext;
-use crate::config::agents::AgentConfig;
 
 /// The number of a channel's messages that one scan looks at, and the size of its later pages.
 const SCANNED_MAX: u64 = 1_000;
@@ -43,8 +42,7 @@ impl Excerpt {
         seq: u64,
         earlier_max: usize,
     ) -> Result<Excerpt, Failure> {
-        // This node is the leader, so it has applied the command.
-        let page = query(context, below(seq + 1, 1)).await?;
+        let page = read_one(context, seq).await?;
         let command = page.messages.into_iter().find(|it| it.seq == seq);
         let command =
             command.ok_or_else(|| Failure::internal("this node does not have the command"))?;
@@ -105,13 +103,29 @@ impl Excerpt {
         last: u64,
         limit: usize,
     ) -> Result<(), Failure> {
-        let thread = self.command.thread();
+        let (thread, id) = (self.command.thread(), self.command.id);
         let is_reply = |message: &Message| {
             let author = message.agent.as_ref();
-            author.is_some_and(|it| it.as_bytes() == agent.as_bytes()) && message.thread() == thread
+            author.is_some_and(|it| it.as_bytes() == agent.as_bytes())
+                && message.thread() == thread
+                && message.reply_to != Some(id)
         };
         self.add(scan(context, self.command.seq + 1..last + 1, limit, is_reply).await?);
         Ok(())
+    }
+
+    /// Reads another message in the same form. A deleted one has no text.
+    pub async fn read_line(
+        &self,
+        context: &AttemptContext<'_>,
+        seq: u64,
+    ) -> Result<Option<Line>, Failure> {
+        let found = read_one(context, seq)
+            .await?
+            .messages
+            .into_iter()
+            .find(|it| it.seq == seq);
+        Ok(found.map(|message| self.line(&message, context)))
     }
 
     fn add(&mut self, messages: impl IntoIterator<Item = Message>) {
@@ -119,17 +133,21 @@ impl Excerpt {
         self.others.sort_by_key(|message| message.seq);
     }
 
-    pub fn command(&self, agents: &[AgentConfig]) -> Line {
-        self.line(&self.command, agents)
+    pub fn command(&self, context: &AttemptContext<'_>) -> Line {
+        self.line(&self.command, context)
     }
 
     /// Returns the other messages that are not deleted, oldest first.
-    pub fn history(&self, agents: &[AgentConfig]) -> Vec<Line> {
+    pub fn history(&self, context: &AttemptContext<'_>) -> Vec<Line> {
         let kept = self.others.iter().filter(|message| !message.is_deleted());
-        kept.map(|message| self.line(message, agents)).collect()
+        kept.map(|message| self.line(message, context)).collect()
     }
 
-    fn line(&self, message: &Message, agents: &[AgentConfig]) -> Line {
+    fn line(&self, message: &Message, context: &AttemptContext<'_>) -> Line {
+        let agents = [
+            &context.agents.configs,
+            std::slice::from_ref(context.config),
+        ];
         Line {
             id: Uuid::from_bytes(message.id),
             seq: message.seq,
@@ -140,7 +158,10 @@ impl Excerpt {
             thread: message.thread(),
             agent: message.agent.as_ref().map(ToString::to_string),
             reply_to: message.reply_to.map(Uuid::from_bytes),
-            is_command: message.agent.is_none() && find_agent(agents, &message.body).is_some(),
+            is_command: message.agent.is_none()
+                && agents
+                    .into_iter()
+                    .any(|it| find_agent(it, &message.body).is_some()),
             is_pinned: self.command.thread() == Some(message.seq)
                 || self.command.reply_to == Some(message.id),
             is_shortened: false,
@@ -168,6 +189,24 @@ async fn scan(
         }
     }
     Ok(found)
+}
+
+/// Reads a committed message. The leader has applied it, but a node that claims a job for a worker may lag.
+async fn read_one(
+    context: &AttemptContext<'_>,
+    seq: u64,
+) -> Result<accord_raft::Messages, Failure> {
+    let page = query(context, below(seq + 1, 1)).await?;
+    if page.extent.pos.seq >= seq {
+        return Ok(page);
+    }
+    let found = (context.node).query(
+        context.channel,
+        below(seq + 1, 1),
+        None,
+        Consistency::Linearizable,
+    );
+    found.await.map_err(unreadable)
 }
 
 fn below(seq: u64, limit: usize) -> Query {

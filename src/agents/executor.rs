@@ -24,15 +24,19 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use accord_raft::AgentReply;
 use accord_raft::AttemptResult;
 use accord_raft::Channel;
+use accord_raft::ExecuteError;
+use accord_raft::HeldJob;
 use accord_raft::Job;
 use accord_raft::JobError;
 use accord_raft::JobState;
+use accord_raft::JobTicket;
 use accord_raft::Node;
+use accord_raft::Route;
 use accord_raft::WriteError;
-use accord_raft::machine::directory::CHANGES_LEVEL;
+use accord_raft::machine::channel::STREAM_BYTES_MAX;
+use accord_raft::machine::directory::WORK_LEVEL;
 use accord_raft::names::MessageBody;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -41,26 +45,31 @@ use uuid::Uuid;
 
 use super::Agent;
 use super::Agents;
+use super::Defined;
 use super::away::Away;
 use super::delta::Delta;
 use super::delta::Ended;
 use super::http::Connection;
 use super::partial::Partial;
-use super::question::NO_ANSWER;
+use super::question::failure_notice;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::retry::RetryDecision;
-use super::runner::Attachments;
 use super::runner::AttemptContext;
 use super::runner::AttemptId;
 use super::slots::JobOrigin;
 use super::slots::Slots;
-use super::state::ProposedTransaction;
 use crate::config::agents::RetryPolicy;
+use leased::Answer;
+use leased::Unfinished;
+use leased::Writer;
 use reach::ConnectOutcome;
+use verdict::Verdict;
 
+mod leased;
 mod reach;
-mod transact;
+mod unleased;
+mod verdict;
 
 /// The minimum interval between a job's deltas. It looks smooth to users and bounds the traffic between
 /// nodes.
@@ -116,30 +125,44 @@ struct JobTask {
     since_ms: Option<u64>,
     /// The number of failed connection attempts.
     missed: u32,
-    /// The agent's index, or the number of agents if it is not configured here.
+    name: Arc<str>,
+    /// The index of the configured agent whose slot the job needs, or the number of agents if there is none.
     agent: usize,
     /// The number of the attempt to run, or of the abandoned attempt to settle.
     attempt: u32,
     attempts_max: u32,
     /// Whether this node claimed the attempt and then abandoned it.
     is_abandoned: bool,
+    /// The numbers of the job's leases and waits so far.
+    claims: u32,
+    waits: u32,
+    verdict: Verdict,
 }
 
 impl JobTask {
     /// Determines this node's next action for a due job.
-    fn of(job: &Job, agent: usize, this_node: u64) -> JobTask {
+    fn of(job: &Job, agent: usize, this_node: u64, verdict: Verdict) -> JobTask {
         let is_running = matches!(job.state, JobState::Running { .. });
         let is_abandoned = matches!(job.state, JobState::Running { node, .. } if node == this_node);
         JobTask {
             job: job.id,
             seq: job.seq,
             user: job.username.as_str().into(),
-            since_ms: (!is_running).then_some(job.due_ms),
+            since_ms: (!is_running && job.state != JobState::Paused { until_ms: 0 })
+                .then_some(job.due_ms),
             missed: 0,
             agent,
-            attempt: job.attempt + u32::from(!is_abandoned),
+            attempt: if is_abandoned {
+                job.attempt
+            } else {
+                job.next_attempt()
+            },
             attempts_max: job.attempts_max,
             is_abandoned,
+            name: job.agent.as_str().into(),
+            claims: job.claims(),
+            waits: job.work.as_ref().map_or(0, |work| work.waits),
+            verdict,
         }
     }
 
@@ -189,6 +212,16 @@ impl Drop for Running {
     }
 }
 
+/// The way in which an attempt has ended.
+enum End {
+    Replied,
+    /// The service has accepted the job, and holds its lease.
+    Accepted,
+    Failed(FailureKind, AttemptResult),
+    /// A write has failed, so the result is not stored.
+    Lost,
+}
+
 /// The result of running a job, which determines how it is rescheduled.
 #[derive(Debug, PartialEq, Eq)]
 enum RunResult {
@@ -207,7 +240,7 @@ impl Executor {
         let mut bounds: Vec<(usize, bool)> = agents
             .all
             .iter()
-            .map(|agent| (agent.config.concurrency, !agent.is_builtin()))
+            .map(|agent| (agent.config.concurrency, agent.config.kind.is_external()))
             .collect();
         // The last queue is for agents that are not configured on this node.
         bounds.push((UNKNOWN_AGENT_CONCURRENCY, true));
@@ -262,18 +295,29 @@ pub struct Load {
 
 impl accord_raft::Executor for Executor {
     fn due(&self, channel: &Arc<Channel>, job: Job) -> bool {
-        let agents = &self.shared.agents;
-        let found = agents.find(job.agent.as_str()).map(|(index, _)| index);
-        let agent = found.unwrap_or(agents.all.len());
-        let job_task = JobTask::of(&job, agent, self.shared.this_node);
+        let Some((defined, verdict)) = self.shared.judge(channel, &job) else {
+            return false;
+        };
+        let host = defined.and_then(|agent| agent.host);
+        let agent = host.unwrap_or(self.shared.agents.all.len());
+        let job_task = JobTask::of(&job, agent, self.shared.this_node, verdict);
         // A job that waits for an unreachable agent already has a retry scheduled.
         let is_away = self.shared.state().away.has(job.id);
         is_away || self.shared.enter(channel, job_task)
     }
 
+    fn route(&self, channel: &Arc<Channel>, job: &Job) -> Route {
+        match self.shared.judge(channel, job) {
+            Some((Some(agent), Verdict::Run)) => {
+                agent.topic().map_or(Route::Executor, Route::Workers)
+            }
+            _ => Route::Executor,
+        }
+    }
+
     fn is_serial(&self, agent: &str) -> bool {
-        let found = self.shared.agents.find(agent);
-        found.is_some_and(|(_, agent)| agent.is_serial())
+        let found = self.shared.agents.configured(agent);
+        found.is_some_and(|agent| agent.config.kind.is_serial())
     }
 
     fn ended(&self, _channel: Uuid, job: Uuid) {
@@ -295,11 +339,24 @@ impl Shared {
         self.state.lock().unwrap_or_else(|error| error.into_inner())
     }
 
+    /// Finds a job's agent, and decides whether to call it. Returns `None` if the directory cannot be read yet.
+    fn judge(&self, channel: &Channel, job: &Job) -> Option<(Option<Defined<'_>>, Verdict)> {
+        let node = self.node.get()?;
+        let agent = (self
+            .agents
+            .find_in(node, channel.server, job.agent.as_str()))
+        .ok()?;
+        let verdict = verdict::of(node, channel, job, agent.as_ref());
+        Some((agent, verdict))
+    }
+
     /// Enqueues a job and starts it if a slot is free. Returns false if the queue is full.
     fn enter(self: &Arc<Self>, channel: &Arc<Channel>, job_task: JobTask) -> bool {
-        let (job, attempt, origin) = (job_task.job, job_task.attempt, job_task.origin(channel));
+        // An attempt runs again after each wait.
+        let turn = job_task.attempt + job_task.waits;
+        let (job, origin) = (job_task.job, job_task.origin(channel));
         let kept = (Arc::clone(channel), job_task);
-        let has_place = self.state().slots.due(job, origin, attempt, kept);
+        let has_place = self.state().slots.due(job, origin, turn, kept);
         self.start_waiting();
         has_place
     }
@@ -379,7 +436,17 @@ impl Shared {
         if job_task.is_abandoned {
             return self.settle_abandoned(node, channel, job_task).await;
         }
-        let agent = self.agents.all.get(job_task.agent);
+        if job_task.verdict == Verdict::Cancel {
+            let cancelled = node.cancel_job(channel, job_task.job).await;
+            return abandoned_if(cancelled.is_err_and(|error| may_be_offered(&error)));
+        }
+        let Ok(defined) = self.agents.find_in(node, channel.server, &job_task.name) else {
+            return RunResult::Abandoned;
+        };
+        let host = defined
+            .as_ref()
+            .and_then(|it| self.agents.all.get(it.host?));
+        let agent = host.zip(defined.as_ref());
         let link = match self.reach(agent, node, channel, job_task).await {
             Ok(link) => Ok(link),
             Err(ConnectOutcome::Over(failure)) => Err(failure),
@@ -391,73 +458,100 @@ impl Shared {
                 });
             }
         };
+        let held = match self
+            .claim(node, channel, job_task, agent, defined.as_ref())
+            .await
+        {
+            Ok(held) => held,
+            Err(ran) => return ran,
+        };
+        let log = AttemptLog::begin(channel, job_task);
+        let mut stream = DeltaStream::new(node, channel, job_task);
+        let counting = host.map(|agent| AttemptMetrics::begin(agent, log.began));
+        let mut writer =
+            (held.as_ref()).map(|held| Writer::new(node, held, self.message_bytes_max));
+        let result = match (&job_task.verdict, agent, link) {
+            (Verdict::Fail(failure), ..) => Err(failure.clone().into()),
+            (_, None, _) => {
+                let detail = format!("node {} has no agent of this name", node.id());
+                Err(Failure::internal(&detail).into())
+            }
+            (_, _, Err(failure)) => Err(failure.into()),
+            (_, Some((agent, defined)), Ok(link)) => {
+                let context = self.context(node, channel, defined, held.as_ref());
+                let asking = self.attempt(
+                    agent,
+                    &context,
+                    job_task,
+                    link,
+                    writer.as_mut(),
+                    &mut stream,
+                );
+                Box::pin(asking).await
+            }
+        };
+        let (end, settled) = match result {
+            Ok(end) => (end, Ok(())),
+            Err(Unfinished::Lost(error)) => (End::Lost, Err(error)),
+            Err(Unfinished::Failed(failure)) => {
+                let retry = defined.as_ref().map_or(UNKNOWN_AGENT, |it| it.config.retry);
+                let settlement = self.settlement(retry, job_task, &failure);
+                self.begin_settling(job_task.job);
+                let settled = match &writer {
+                    Some(writer) => writer.settle(&settlement).await,
+                    None => self.settle(node, channel, job_task, &settlement).await,
+                };
+                (End::Failed(failure.kind, settlement), settled)
+            }
+        };
+        if let Some(counting) = counting {
+            counting.end(&end, settled.is_ok());
+        }
+        log.end(&end, &settled);
+        stream.end(match (&settled, &end) {
+            (Err(_), _) | (_, End::Accepted | End::Lost) => Ended::Stopped,
+            (_, End::Failed(_, AttemptResult::Retry { .. })) => Ended::Retry,
+            (_, End::Replied | End::Failed(..)) => Ended::Done,
+        });
+        abandoned_if(settled.is_err_and(|error| may_be_offered(&error)))
+    }
+
+    /// Starts the attempt. It gets a lease once the cluster's feature level allows that.
+    async fn claim(
+        &self,
+        node: &Node,
+        channel: &Arc<Channel>,
+        job_task: &JobTask,
+        agent: Option<(&Agent, &Defined<'_>)>,
+        defined: Option<&Defined<'_>>,
+    ) -> Result<Option<HeldJob>, RunResult> {
         let (job, attempt) = (job_task.job, job_task.attempt);
-        let input = match agent {
-            Some(agent) => {
-                agent
-                    .first_input(&self.context(node, channel), job_task.id())
-                    .await
+        let input = match agent.filter(|_| job_task.verdict == Verdict::Run) {
+            Some((agent, defined)) => {
+                let context = self.context(node, channel, defined, None);
+                agent.first_input(&context, job_task.id()).await
             }
             None => Ok(None),
         };
         let input = match input {
             Ok(input) => input,
-            Err(failure) if failure.is_transient => return RunResult::Abandoned,
+            Err(failure) if failure.is_transient => return Err(RunResult::Abandoned),
             // The command was deleted, which the attempt reports.
             Err(_) => None,
         };
-        let claim = || node.claim_with(channel, job, attempt, input);
-        let claimed = retry_write(WriteKind::Claim, claim).await;
-        if let Err(error) = claimed {
+        let claimed = if job_task.claims > 0 || node.feature_level() >= WORK_LEVEL {
+            let ticket = JobTicket::new(channel, job, job_task.seq, job_task.claims);
+            let terms = defined.map(|it| it.terms(self.message_bytes_max));
+            let claim = || node.claim_as_runner(&ticket, terms.unwrap_or_default(), input);
+            retry_write(WriteKind::Claim, claim).await.map(Some)
+        } else {
+            let claim = || node.claim_with(channel, job, attempt, input);
+            retry_write(WriteKind::Claim, claim).await.map(|()| None)
+        };
+        claimed.map_err(|error| {
             tracing::debug!(%job, attempt, %error, "failed to claim agent attempt");
-            return abandoned_if(may_be_offered(&error));
-        }
-        let log = AttemptLog::begin(channel, job_task, agent);
-        let mut stream = DeltaStream::new(node, channel, job_task, agent);
-        let counting = agent.map(|agent| AttemptMetrics::begin(agent, log.began));
-        let result = match agent {
-            // The attempts ran out because their nodes died mid-attempt, possibly because of this job.
-            _ if attempt > job_task.attempts_max => Err(Failure::new(
-                FailureKind::Internal,
-                "every attempt was interrupted",
-            )),
-            None => Err(Failure::new(
-                FailureKind::Internal,
-                format!("node {} has no agent of this name", node.id()),
-            )),
-            Some(agent) => match link {
-                Ok(link) => {
-                    let asking = self.attempt(agent, node, channel, job_task, link, &mut stream);
-                    asking.await
-                }
-                Err(failure) => Err(failure),
-            },
-        };
-        let (result, settled) = match result {
-            Ok((reply, Some(proposed))) => {
-                self.reply_with_state(node, channel, job_task, reply, proposed)
-                    .await
-            }
-            result => (result.map(|(reply, _)| reply), None),
-        };
-        let settlement = self.settlement(agent, job_task, &result);
-        let ended = match &settlement {
-            AttemptResult::Retry { .. } => Ended::Retry,
-            AttemptResult::Reply(_) | AttemptResult::Fail { .. } => Ended::Done,
-        };
-        let settled = match settled {
-            Some(settled) => settled,
-            None => self.settle(node, channel, job_task, &settlement).await,
-        };
-        if let Some(counting) = counting {
-            counting.end(&settlement, result.as_ref().err(), settled.is_ok());
-        }
-        log.end(&settlement, &settled);
-        match settled {
-            Ok(_) => stream.end(ended),
-            Err(_) => stream.end(Ended::Stopped),
-        }
-        abandoned_if(settled.is_err_and(|error| may_be_offered(&error)))
+            abandoned_if(may_be_offered(&error))
+        })
     }
 
     /// Settles an abandoned attempt as a retry. An attempt is abandoned if its result could not be committed,
@@ -505,92 +599,103 @@ impl Shared {
         }
     }
 
-    /// Calls the agent and broadcasts its output as deltas.
+    /// Calls the agent, shows its output to readers, and commits its reply.
     async fn attempt(
         &self,
         agent: &Agent,
-        node: &Node,
-        channel: &Arc<Channel>,
+        context: &AttemptContext<'_>,
         job_task: &JobTask,
         link: Option<Connection>,
+        mut writer: Option<&mut Writer<'_>>,
         stream: &mut DeltaStream<'_>,
-    ) -> Result<(AgentReply, Option<ProposedTransaction>), Failure> {
-        let context = self.context(node, channel);
-        let partial = Partial::new(self.message_bytes_max);
-        let result = {
-            let asking = agent.attempt(&context, job_task.id(), link, &partial);
-            tokio::select! {
-                result = asking => result,
+    ) -> Result<End, Unfinished> {
+        let streaming = writer.as_deref_mut().filter(|writer| writer.is_streamed());
+        let is_streamed = streaming.is_some();
+        let partial = Partial::new(if is_streamed {
+            STREAM_BYTES_MAX as usize
+        } else {
+            self.message_bytes_max
+        });
+        let asking = agent.attempt(context, job_task.id(), link, &partial);
+        let attachments = match streaming {
+            Some(writer) => Box::pin(writer.stream(&partial, asking)).await?,
+            None => tokio::select! {
+                result = asking => result?,
                 never = stream.forward_deltas(&partial) => match never {},
-            }
+            },
         };
-        let Attachments { data, transaction } = result?;
-        let body = MessageBody::parse(partial.into_text(), self.message_bytes_max);
-        let body = body.map_err(|_| Failure::new(FailureKind::Garbage, "the answer was empty"))?;
-        if let Some(data) = &data {
-            if body.as_str().len() + data.len() > self.message_bytes_max {
-                let detail = format!(
-                    "the reply's text and data exceed {} bytes",
-                    self.message_bytes_max
-                );
-                return Err(Failure::new(FailureKind::TooLarge, detail));
-            }
-            let checked = node.require_level(CHANGES_LEVEL).await;
-            if let Err(WriteError::LevelTooLow { .. }) = checked {
-                let detail = "the cluster cannot store data until its upgrade is finalized";
-                return Err(Failure::permanent(FailureKind::Internal, detail));
+        if let Some(writer) = writer.as_ref().filter(|_| attachments.is_accepted) {
+            writer.hand_over().await.map_err(Unfinished::Lost)?;
+            return Ok(End::Accepted);
+        }
+        let answer = Answer {
+            usage: partial.usage(),
+            text: partial.into_text(),
+            data: attachments.data,
+            transaction: attachments.transaction,
+        };
+        let empty = || Failure::new(FailureKind::Garbage, "the answer was empty");
+        let body = MessageBody::parse(answer.text.as_str(), usize::MAX).map_err(|_| empty())?;
+        let text_bytes = if is_streamed { 0 } else { answer.text.len() };
+        if text_bytes + answer.data.as_ref().map_or(0, String::len) > self.message_bytes_max {
+            let detail = format!(
+                "the reply's text and data exceed {} bytes",
+                self.message_bytes_max
+            );
+            return Err(Failure::new(FailureKind::TooLarge, detail).into());
+        }
+        self.begin_settling(job_task.job);
+        match writer {
+            Some(writer) => writer.complete(&answer).await?,
+            None => {
+                self.reply_without_lease(context, job_task, body, answer)
+                    .await?
             }
         }
-        Ok((AgentReply { body, data }, transaction))
+        Ok(End::Replied)
     }
 
-    fn context<'a>(&'a self, node: &'a Node, channel: &'a Arc<Channel>) -> AttemptContext<'a> {
+    fn context<'a>(
+        &'a self,
+        node: &'a Node,
+        channel: &'a Arc<Channel>,
+        agent: &'a Defined<'_>,
+        held: Option<&'a HeldJob>,
+    ) -> AttemptContext<'a> {
         AttemptContext {
             agents: &self.agents,
             node,
             channel,
+            config: &agent.config,
+            held,
+            // A server's managers write its agents' prompts, but may not read its direct conversations.
+            is_outsider: agent.of_server.is_some() && agent.is_outsider_in(node, channel),
         }
     }
 
     fn settlement(
         &self,
-        agent: Option<&Agent>,
+        retry: RetryPolicy,
         job_task: &JobTask,
-        result: &Result<AgentReply, Failure>,
+        failure: &Failure,
     ) -> AttemptResult {
-        let failure = match result {
-            Ok(reply) => return AttemptResult::Reply(reply.clone()),
-            Err(failure) => failure,
-        };
         let policy = RetryPolicy {
             attempts_max: job_task.attempts_max,
-            ..agent.map_or(UNKNOWN_AGENT, |agent| agent.config.retry)
+            ..retry
         };
-        match policy.next(job_task.attempt, failure, self.random()) {
-            RetryDecision::RetryAfter(pause) => AttemptResult::Retry {
-                after: pause,
-                reason: failure.full_message(),
-            },
-            RetryDecision::GiveUp => AttemptResult::Fail {
-                // If the last attempt was abandoned, an extra one reports the failure. Do not count it.
-                body: self.failed(job_task.attempt.min(job_task.attempts_max), failure),
-                reason: failure.full_message(),
-            },
+        let reason = failure.full_message();
+        if let RetryDecision::RetryAfter(after) =
+            policy.next(job_task.attempt, failure, self.random())
+        {
+            return AttemptResult::Retry { after, reason };
         }
-    }
-
-    /// Returns the message that is posted in the channel when a job fails permanently.
-    fn failed(&self, attempt: u32, failure: &Failure) -> MessageBody {
-        let detail = &failure.detail;
-        let text = match (failure.kind, attempt) {
-            (FailureKind::Changed, _) => format!("{NO_ANSWER}because {detail}."),
-            (_, 1) => format!("{NO_ANSWER}after 1 attempt: {detail}."),
-            _ => format!("{NO_ANSWER}after {attempt} attempts: {detail}."),
-        };
-        MessageBody::parse(text, self.message_bytes_max)
+        // If the last attempt was abandoned, an extra one reports the failure. Do not count it.
+        let notice = failure_notice(job_task.attempt.min(job_task.attempts_max), failure);
+        let body = MessageBody::parse(notice, self.message_bytes_max)
             // The message size limit may be too small for the text.
             .or_else(|_| MessageBody::parse("!", self.message_bytes_max))
-            .expect("the message size limit is at least one byte")
+            .expect("the message size limit is at least one byte");
+        AttemptResult::Fail { body, reason }
     }
 
     /// Returns a non-cryptographic pseudorandom number (SplitMix64).
@@ -618,10 +723,10 @@ fn abandoned_if(is_abandoned: bool) -> RunResult {
 }
 
 /// Returns true if the store may offer the job again after a claim or settlement failed with `error`.
-fn may_be_offered(error: &JobError) -> bool {
+fn may_be_offered<R>(error: &ExecuteError<R>) -> bool {
     match error {
-        JobError::Rejected(_) => false,
-        JobError::Write(_) => true,
+        ExecuteError::Rejected(_) => false,
+        ExecuteError::Write(_) => true,
     }
 }
 
@@ -634,11 +739,11 @@ struct AttemptLog<'a> {
 }
 
 impl<'a> AttemptLog<'a> {
-    fn begin(channel: &Channel, job_task: &'a JobTask, agent: Option<&'a Agent>) -> AttemptLog<'a> {
+    fn begin(channel: &Channel, job_task: &'a JobTask) -> AttemptLog<'a> {
         let log = AttemptLog {
             channel: Uuid::from_bytes(channel.id),
             job_task,
-            agent: name_of(agent),
+            agent: &job_task.name,
             began: Instant::now(),
         };
         let (channel, job, attempt) = (log.channel, job_task.job, job_task.attempt);
@@ -646,30 +751,29 @@ impl<'a> AttemptLog<'a> {
         log
     }
 
-    fn end(&self, settlement: &AttemptResult, settled: &Result<(), JobError>) {
+    fn end(&self, end: &End, settled: &Result<(), JobError>) {
         let took_ms = self.began.elapsed().as_millis() as u64;
         let (channel, agent) = (self.channel, self.agent);
         let (job, attempt) = (self.job_task.job, self.job_task.attempt);
-        match (settled, settlement) {
+        match (settled, end) {
             (Err(error), _) => {
                 tracing::info!(%channel, %job, agent, attempt, took_ms, %error, "agent attempt abandoned");
             }
-            (Ok(()), AttemptResult::Reply(_)) => {
+            (Ok(()), End::Accepted) => {
+                tracing::info!(%channel, %job, agent, attempt, took_ms, "agent accepted the job");
+            }
+            (Ok(()), End::Lost) => {}
+            (Ok(()), End::Replied | End::Failed(_, AttemptResult::Reply(_))) => {
                 tracing::info!(%channel, %job, agent, attempt, took_ms, "agent replied");
             }
-            (Ok(()), AttemptResult::Retry { reason, after }) => {
+            (Ok(()), End::Failed(_, AttemptResult::Retry { reason, after })) => {
                 tracing::info!(%channel, %job, agent, attempt, took_ms, %reason, ?after, "agent attempt failed; will retry");
             }
-            (Ok(()), AttemptResult::Fail { reason, .. }) => {
+            (Ok(()), End::Failed(_, AttemptResult::Fail { reason, .. })) => {
                 tracing::warn!(%channel, %job, agent, attempt, took_ms, %reason, "agent job failed permanently");
             }
         }
     }
-}
-
-/// Returns the agent's configured name, or "unknown" if it is not configured here.
-fn name_of(agent: Option<&Agent>) -> &str {
-    agent.map_or("unknown", |agent| agent.config.name.as_str())
 }
 
 /// Broadcasts the deltas of one attempt to all nodes.
@@ -685,17 +789,12 @@ struct DeltaStream<'a> {
 }
 
 impl<'a> DeltaStream<'a> {
-    fn new(
-        node: &'a Node,
-        channel: &'a Arc<Channel>,
-        job_task: &JobTask,
-        agent: Option<&'a Agent>,
-    ) -> DeltaStream<'a> {
+    fn new(node: &'a Node, channel: &'a Arc<Channel>, job_task: &'a JobTask) -> DeltaStream<'a> {
         DeltaStream {
             node,
             channel,
             job: job_task.job,
-            agent: name_of(agent),
+            agent: &job_task.name,
             attempt: job_task.attempt,
             is_begun: false,
             is_ended: false,
@@ -751,18 +850,18 @@ impl<'a> AttemptMetrics<'a> {
         }
     }
 
-    fn end(mut self, settlement: &AttemptResult, failure: Option<&Failure>, settled: bool) {
+    fn end(mut self, end: &End, settled: bool) {
         self.is_ended = true;
         let counters = &self.agent.counters;
         counters.record_duration(self.began.elapsed());
-        if let Some(failure) = failure {
-            counters.failed(failure.kind);
+        if let End::Failed(kind, _) = end {
+            counters.failed(*kind);
         }
-        match settlement {
+        match end {
             _ if !settled => counters.stopped.one(),
-            AttemptResult::Reply(_) => counters.replies.one(),
-            AttemptResult::Fail { .. } => counters.given_up.one(),
-            AttemptResult::Retry { .. } => {}
+            End::Replied => counters.replies.one(),
+            End::Failed(_, AttemptResult::Fail { .. }) => counters.given_up.one(),
+            End::Failed(..) | End::Accepted | End::Lost => {}
         }
     }
 }
@@ -787,8 +886,8 @@ impl WriteKind {
     ///
     /// A claim that definitely failed is not retried, because the store offers the job again. A settlement is
     /// retried for longer, because it may carry the agent's reply.
-    fn tries_max(self, error: &JobError) -> u32 {
-        let JobError::Write(error) = error else {
+    fn tries_max<R>(self, error: &ExecuteError<R>) -> u32 {
+        let ExecuteError::Write(error) = error else {
             return 1;
         };
         match (self, error) {
@@ -814,9 +913,9 @@ impl WriteKind {
 }
 
 /// Retries a write with exponential backoff until it succeeds, fails permanently, or runs out of tries.
-async fn retry_write<T, F>(asked: WriteKind, ask: impl Fn() -> F) -> Result<T, JobError>
+async fn retry_write<T, R, F>(asked: WriteKind, ask: impl Fn() -> F) -> Result<T, ExecuteError<R>>
 where
-    F: Future<Output = Result<T, JobError>>,
+    F: Future<Output = Result<T, ExecuteError<R>>>,
 {
     let mut pause = INITIAL_WRITE_BACKOFF;
     let mut tries = 1;
@@ -854,13 +953,14 @@ mod tests {
             due_ms: 0,
             created_ms: 0,
             last_error: None,
+            work: None,
         }
     }
 
     #[test]
     fn an_attempt_of_this_node_that_nobody_makes_is_given_up_and_others_are_followed() {
         let job_task = |state, attempt| {
-            let job_task = JobTask::of(&job(state, attempt), 0, 2);
+            let job_task = JobTask::of(&job(state, attempt), 0, 2, Verdict::Run);
             (job_task.attempt, job_task.is_abandoned, job_task.since_ms)
         };
         assert_eq!(job_task(JobState::Pending, 0), (1, false, Some(0)));

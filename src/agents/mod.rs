@@ -10,6 +10,9 @@
 //!                                   deltas to all nodes, unreplicated ─▶ rich sockets, event streams
 //! ```
 //!
+//! A worker's job waits on the leader instead, until any node claims it for a worker (`claim.rs`). With
+//! `reply = "stream"`, output is appended to a stored message, and there are no deltas.
+//!
 //! An external service may be called more than once for a job. The reply is posted to the channel only once,
 //! because claims and settlements are fenced by job id and attempt number (docs/agents.md).
 //!
@@ -21,8 +24,10 @@
 
 mod away;
 mod builtin;
+pub mod claim;
 pub mod command;
 pub mod counters;
+pub mod defined;
 pub mod delta;
 mod excerpt;
 mod executor;
@@ -31,6 +36,7 @@ pub mod openai;
 pub mod partial;
 mod question;
 mod refusal;
+mod request;
 mod reserve;
 mod retry;
 mod runner;
@@ -40,19 +46,25 @@ mod state;
 pub mod webhook;
 mod window;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::Mutex;
 
-use accord_raft::AgentCall;
-use accord_raft::names::AgentName;
+use accord_raft::machine::directory::agents::Call;
 use tokio::sync::Semaphore;
 
+pub use defined::Defined;
 pub use executor::Executor;
+pub use retry::Failure;
 pub use retry::FailureKind;
 pub use runner::Agent;
 
 use crate::config::agents::AgentConfig;
 use crate::config::secret::SecretError;
 use http::Client;
+
+/// The calls of agents with a daily limit that this node has accepted, and whose counts it has not applied yet.
+pub type UncountedCalls = Arc<Mutex<BTreeSet<Call>>>;
 
 /// An error that prevents an agent from starting.
 #[derive(Debug, thiserror::Error)]
@@ -95,24 +107,25 @@ impl Agents {
         }))
     }
 
-    /// Returns the agent call for a message, or `None` if the message is not a command.
-    pub fn call(&self, body: &str) -> Option<AgentCall> {
-        let agent = command::find_agent(&self.configs, body)?;
-        Some(AgentCall {
-            agent: AgentName::parse(agent.name.clone()).ok()?,
-            attempts_max: agent.retry.attempts_max,
-            is_external: agent.kind.is_external(),
-        })
+    /// Returns the name of the agent that a slash command would call. No agent may have that name.
+    pub fn name_in(&self, body: &str) -> Option<String> {
+        match command::find_agent(&self.configs, body) {
+            Some(agent) => Some(agent.name.clone()),
+            None => {
+                let word = command::parse_command(body)?.word;
+                (word.len() <= crate::config::agents::NAME_CHARS_MAX)
+                    .then(|| word.to_ascii_lowercase())
+            }
+        }
+    }
+
+    /// Returns the counters of a configured agent.
+    pub fn counters(&self, name: &str) -> Option<&counters::AgentCounters> {
+        Some(&self.all[self.configured(name)?.host?].counters)
     }
 
     /// Returns a hint for the author of an unknown command.
     pub fn hint(&self, body: &str) -> Option<String> {
         command::hint(&self.configs, body)
-    }
-
-    /// Returns the index of the agent named `name`, and the agent.
-    fn find(&self, name: &str) -> Option<(usize, &Agent)> {
-        let mut all = self.all.iter().enumerate();
-        all.find(|(_, agent)| agent.config.name == name)
     }
 }

@@ -8,6 +8,7 @@
 use std::sync::Mutex;
 use std::sync::MutexGuard;
 
+use accord_raft::machine::channel::Usage;
 use tokio::sync::Notify;
 
 /// The maximum JSON-encoded size of a delta's text. It keeps the whole frame below the size limit for
@@ -34,6 +35,7 @@ struct Output {
     taken_units: u64,
     /// The suffix to append if the text was truncated.
     mark: Option<&'static str>,
+    usage: Option<Usage>,
 }
 
 /// A chunk of the text and its offset.
@@ -113,6 +115,19 @@ impl Partial {
         output.taken += end;
         output.taken_units += utf16_len(&piece.text);
         Some(piece)
+    }
+
+    /// Returns the text after its first `bytes`.
+    pub fn text_from(&self, bytes: usize) -> String {
+        self.output().text[bytes..].to_owned()
+    }
+
+    pub fn set_usage(&self, usage: Usage) {
+        self.output().usage = Some(usage);
+    }
+
+    pub fn usage(&self) -> Option<Usage> {
+        self.output().usage
     }
 
     /// Returns the final reply, with a suffix if it was truncated.

@@ -5,8 +5,21 @@ use std::collections::HashSet;
 
 use uuid::Uuid;
 
+use super::retry::Failure;
+use super::retry::FailureKind;
+
 /// The prefix of the message that reports a failed command.
 pub const NO_ANSWER: &str = "No answer ";
+
+/// Returns the message that is posted in the channel when a job fails permanently.
+pub fn failure_notice(attempt: u32, failure: &Failure) -> String {
+    let detail = &failure.detail;
+    match (failure.kind, attempt) {
+        (FailureKind::Changed, _) => format!("{NO_ANSWER}because {detail}."),
+        (_, 1) => format!("{NO_ANSWER}after 1 attempt: {detail}."),
+        _ => format!("{NO_ANSWER}after {attempt} attempts: {detail}."),
+    }
+}
 
 /// Returns the notice that is posted in a channel whose commands are waiting for an unreachable agent.
 pub fn away_notice(agent: &str) -> String {

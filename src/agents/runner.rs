@@ -7,12 +7,14 @@ use std::time::Duration;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::ExecuteError;
+use accord_raft::HeldJob;
 use accord_raft::Job;
 use accord_raft::Node;
 use accord_raft::machine::channel::JobInput;
 use futures_util::FutureExt as _;
 use hyper::http::HeaderName;
 use hyper::http::HeaderValue;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::Agents;
@@ -24,6 +26,7 @@ use super::http::Connection;
 use super::openai::OpenAi;
 use super::partial::Partial;
 use super::question::AgentInput;
+use super::request::Progress;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::state::{ProposedTransaction, SentState};
@@ -49,6 +52,8 @@ enum Runner {
     Builtin,
     OpenAi(Box<OpenAi>),
     Webhook(Box<Webhook>),
+    /// Workers claim the jobs, so no node runs them.
+    Worker,
 }
 
 /// The dependencies of an attempt.
@@ -56,6 +61,11 @@ pub struct AttemptContext<'a> {
     pub agents: &'a Agents,
     pub node: &'a Node,
     pub channel: &'a Arc<Channel>,
+    /// The settings of the called agent, which may be a server's.
+    pub config: &'a AgentConfig,
+    pub held: Option<&'a HeldJob>,
+    /// Whether the channel is a direct conversation of which the agent gets only the command.
+    pub is_outsider: bool,
 }
 
 /// What an answer has besides its text.
@@ -64,6 +74,8 @@ pub struct Attachments {
     /// A JSON object on one line.
     pub data: Option<String>,
     pub transaction: Option<ProposedTransaction>,
+    /// Whether the service keeps the job, and answers later under its lease.
+    pub is_accepted: bool,
 }
 
 /// Identifies an attempt and its job.
@@ -79,6 +91,7 @@ impl Agent {
     pub fn start(config: AgentConfig) -> Result<Agent, SecretError> {
         let runner = match &config.kind {
             AgentKind::Builtin => Runner::Builtin,
+            AgentKind::Worker(_) => Runner::Worker,
             AgentKind::OpenAi(openai) => {
                 let key = openai.api_key.as_ref().map(|key| key.read()).transpose()?;
                 let plain = !openai.endpoint.tls && !openai.endpoint.is_loopback();
@@ -99,34 +112,10 @@ impl Agent {
         })
     }
 
-    /// Returns whether the agent runs inside the node.
-    pub fn is_builtin(&self) -> bool {
-        self.config.kind == AgentKind::Builtin
-    }
-
-    pub fn is_serial(&self) -> bool {
-        match &self.config.kind {
-            AgentKind::Builtin => false,
-            AgentKind::OpenAi(config) => config.is_serial,
-            AgentKind::Webhook(config) => config.is_serial,
-        }
-    }
-
-    /// Returns how long a job waits for an unreachable agent.
-    pub fn away_max(&self) -> Duration {
-        match &self.config.kind {
-            AgentKind::Builtin => Duration::ZERO,
-            AgentKind::OpenAi(config) => config.timeouts.away,
-            AgentKind::Webhook(config) => config.timeouts.away,
-        }
-    }
-
     /// Opens a connection for the next attempt. Returns `None` for the built-in agent.
     pub async fn connect(&self, agents: &Agents) -> Result<Option<Connection>, Failure> {
-        let (endpoint, timeouts) = match &self.config.kind {
-            AgentKind::Builtin => return Ok(None),
-            AgentKind::OpenAi(config) => (&config.endpoint, &config.timeouts),
-            AgentKind::Webhook(config) => (&config.endpoint, &config.timeouts),
+        let Some((endpoint, timeouts)) = self.config.kind.endpoint() else {
+            return Ok(None);
         };
         agents.client.connect(endpoint, timeouts).await.map(Some)
     }
@@ -137,11 +126,13 @@ impl Agent {
         context: &AttemptContext<'_>,
         id: AttemptId,
     ) -> Result<Option<JobInput>, Failure> {
-        let (Runner::Webhook(webhook), 1) = (&self.runner, id.attempt) else {
+        let (Runner::Webhook(_), 1) = (&self.runner, id.attempt) else {
             return Ok(None);
         };
         let excerpt = Excerpt::read(context, id.seq, 0).await?;
-        let first_seq = id.seq.saturating_sub(webhook.history_max() as u64);
+        let first_seq = id
+            .seq
+            .saturating_sub(context.config.kind.context().messages_max as u64);
         Ok(Some(JobInput {
             pos: excerpt.pos,
             first_seq: first_seq.max(excerpt.oldest),
@@ -156,11 +147,7 @@ impl Agent {
         link: Option<Connection>,
         partial: &Partial,
     ) -> Result<Attachments, Failure> {
-        let timeout = match &self.config.kind {
-            AgentKind::Builtin => BUILTIN_TIMEOUT,
-            AgentKind::OpenAi(config) => config.timeouts.total,
-            AgentKind::Webhook(config) => config.timeouts.total,
-        };
+        let timeout = (self.config.kind.endpoint()).map_or(BUILTIN_TIMEOUT, |(_, it)| it.total);
         let calling = self.call(context, id, link, partial);
         let caught = AssertUnwindSafe(calling).catch_unwind();
         match tokio::time::timeout(timeout, caught).await {
@@ -184,31 +171,36 @@ impl Agent {
         link: Option<Connection>,
         partial: &Partial,
     ) -> Result<Attachments, Failure> {
-        let client = &context.agents.client;
-        match &self.runner {
-            Runner::OpenAi(openai) => {
+        let (client, kind) = (&context.agents.client, &context.config.kind);
+        let history_max = kind.context().messages_max;
+        match (&self.runner, kind) {
+            (Runner::OpenAi(openai), AgentKind::OpenAi(config)) => {
                 // Some messages are filtered out, and the window must know the one before it.
-                let history_max = 2 * openai.history_max();
-                let question = || self.question(context, id, history_max);
-                openai.call(client, link, question, partial).await?;
+                let question = || context.question(id, 2 * history_max);
+                openai.call(config, client, link, question, partial).await?;
                 Ok(Attachments::default())
             }
-            Runner::Webhook(webhook) => {
-                let question = self
-                    .repeatable_question(context, id, webhook.history_max())
-                    .await?;
-                let state = match webhook.has_state() {
+            (Runner::Webhook(webhook), _) => {
+                let question = context.repeatable_question(id, history_max).await?;
+                let state = match kind.has_state() {
                     true => Some(SentState::read(context, id).await?),
                     false => None,
                 };
-                webhook.call(client, link, &question, state, partial).await
+                let request = (&question, &context.progress().await?);
+                let lease = context.held.map(|held| held.lease);
+                webhook
+                    .call(client, link, request, state, lease, partial)
+                    .await
             }
-            Runner::Builtin => {
-                let question = self.question(context, id, 0).await?;
+            (Runner::OpenAi(_) | Runner::Worker, _) => {
+                Err(Failure::internal("this node cannot run the agent"))
+            }
+            (Runner::Builtin, _) => {
+                let question = context.question(id, 0).await?;
                 let text = match Request::parse(&question.command.body, &self.config.name) {
-                    Request::Help => builtin::help(&context.agents.configs),
+                    Request::Help => context.help()?,
                     Request::Summary { messages } => {
-                        let question = self.question(context, id, messages).await?;
+                        let question = context.question(id, messages).await?;
                         summarize(context.agents, question, messages).await?
                     }
                     Request::Roll(dice) => builtin::roll(&question, &dice),
@@ -220,14 +212,43 @@ impl Agent {
             }
         }
     }
+}
 
-    async fn question(
-        &self,
-        context: &AttemptContext<'_>,
-        id: AttemptId,
-        history_max: usize,
-    ) -> Result<AgentInput, Failure> {
-        let mut question = self.input(context, id, history_max, None).await?;
+impl AttemptContext<'_> {
+    /// Reads what the job's earlier leases have left.
+    pub async fn progress(&self) -> Result<Progress, Failure> {
+        let Some(held) = self.held else {
+            return Ok(Progress::default());
+        };
+        let (checkpoint, work) = (held.detail.checkpoint.clone(), &held.detail.work);
+        let input = match work.input {
+            Some(seq) => {
+                Excerpt::read(self, held.lease.seq(), 0)
+                    .await?
+                    .read_line(self, seq)
+                    .await?
+            }
+            None => None,
+        };
+        Ok(Progress {
+            waits: work.waits,
+            checkpoint: checkpoint.and_then(|json| RawValue::from_string(json).ok()),
+            input,
+        })
+    }
+
+    fn help(&self) -> Result<String, Failure> {
+        let all = self.agents.all_in(self.node, self.channel.server);
+        let all =
+            all.map_err(|_| Failure::internal("this node could not read the server's agents"))?;
+        let configs = all.into_iter().map(|agent| agent.config.into_owned());
+        Ok(builtin::help(
+            &configs.filter(|it| it.triggers.command).collect::<Vec<_>>(),
+        ))
+    }
+
+    async fn question(&self, id: AttemptId, history_max: usize) -> Result<AgentInput, Failure> {
+        let mut question = self.input(id, history_max, None).await?;
         // Only webhooks get data, so it must not count against the context of other agents.
         question
             .history
@@ -239,45 +260,41 @@ impl Agent {
     /// Reads an input that is the same in every attempt, as long as no text changes.
     async fn repeatable_question(
         &self,
-        context: &AttemptContext<'_>,
         id: AttemptId,
         history_max: usize,
     ) -> Result<AgentInput, Failure> {
-        let stored = context
-            .node
-            .job_input(context.channel, id.job, id.attempt)
-            .await;
+        let stored = self.node.job_input(self.channel, id.job, id.attempt).await;
         let stored = stored.map_err(|_| Failure::internal("this node could not read the job"))?;
         let last = stored.map(|first| first.pos.seq);
-        let mut question = self.input(context, id, history_max, last).await?;
+        let mut question = self.input(id, history_max, last).await?;
         // A job without a record began on an older node, which did not send the server.
         question.server = question.server.filter(|_| stored.is_some());
         Ok(question)
     }
 
     /// A serial agent also gets its replies up to the message `last`, or up to the newest.
-    async fn input(
+    pub async fn input(
         &self,
-        context: &AttemptContext<'_>,
         id: AttemptId,
         history_max: usize,
         last: Option<u64>,
     ) -> Result<AgentInput, Failure> {
-        let mut excerpt = Excerpt::read(context, id.seq, history_max).await?;
-        if self.is_serial() {
+        let history_max = if self.is_outsider { 0 } else { history_max };
+        let mut excerpt = Excerpt::read(self, id.seq, history_max).await?;
+        if self.config.kind.is_serial() && history_max > 0 {
             let (name, last) = (&self.config.name, last.unwrap_or(excerpt.pos.seq));
             excerpt
-                .add_replies_by(context, name, last, history_max)
+                .add_replies_by(self, name, last, history_max)
                 .await?;
         }
         Ok(AgentInput {
             job: id.job,
             attempt: id.attempt,
-            server: Some(Uuid::from_bytes(context.channel.server)),
-            channel: Uuid::from_bytes(context.channel.id),
+            server: Some(Uuid::from_bytes(self.channel.server)),
+            channel: Uuid::from_bytes(self.channel.id),
             agent: self.config.name.clone(),
-            command: excerpt.command(&context.agents.configs),
-            history: excerpt.history(&context.agents.configs),
+            command: excerpt.command(self),
+            history: excerpt.history(self),
         })
     }
 }
@@ -305,6 +322,12 @@ async fn summarize(
     summing.await.map_err(|_| failed())
 }
 
+/// Returns whether a message is a job's command, or its open question.
+fn is_about(job: &Job, message: Uuid) -> bool {
+    let question = job.work.as_ref().and_then(|work| work.question);
+    job.id == message || question.is_some_and(|it| it.id == message.into_bytes())
+}
+
 /// Cancels the command that this one replies to, or else all earlier pending commands of the same user. Both
 /// are idempotent, so an attempt can be repeated after a failover.
 async fn cancel(context: &AttemptContext<'_>, question: &AgentInput) -> Result<String, Failure> {
@@ -312,7 +335,7 @@ async fn cancel(context: &AttemptContext<'_>, question: &AgentInput) -> Result<S
     let (node, channel) = (context.node, context.channel);
     let (user, before) = (&question.command.username, question.command.seq);
     let is_target = |job: &Job| match question.command.reply_to {
-        Some(command) => job.id == command && (context.agents.is_open || job.username == *user),
+        Some(id) => is_about(job, id) && (context.agents.is_open || job.username == *user),
         None => job.username == *user,
     };
     let mut jobs = Vec::new();

@@ -46,7 +46,9 @@ use crate::protocol::problem::Subject;
 
 #[derive(Debug, Deserialize)]
 pub struct Direct {
+    #[serde(default)]
     users: Vec<String>,
+    agent: Option<String>,
 }
 
 /// A channel with everything that its view shows.
@@ -130,9 +132,9 @@ pub async fn open_direct(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
     ServerId(server): ServerId,
-    Json(Direct { users }): Json<Direct>,
+    Json(Direct { users, agent }): Json<Direct>,
 ) -> Result<Response, Problem> {
-    let listed = ops::create::direct(&app, &caller, server, users).await?;
+    let listed = ops::create::direct(&app, &caller, server, users, agent.as_deref()).await?;
     let described = describe(&app, listed).await;
     Ok(json_of(
         &described

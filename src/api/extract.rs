@@ -77,7 +77,10 @@ pub fn apply_last_event_id(headers: &HeaderMap, resume: &mut Resume) -> Result<(
     Ok(())
 }
 
-fn single<'a>(headers: &'a HeaderMap, name: &'static str) -> Result<Option<&'a str>, HeaderError> {
+pub(super) fn single<'a>(
+    headers: &'a HeaderMap,
+    name: &'static str,
+) -> Result<Option<&'a str>, HeaderError> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else {
         return Ok(None);
@@ -117,7 +120,7 @@ impl<T: DeserializeOwned + Send> FromRequest<Arc<App>> for Json<T> {
         let (mut head, body) = request.into_parts();
         // Read the body even if the headers are invalid. Otherwise a client that is still sending would see
         // a connection reset instead of the response.
-        let bytes = match read_body(app, body).await {
+        let bytes = match read_up_to(body, body_bytes_max(app, &head.extensions)).await {
             Err(BodyError::TooSlow) => Err(BodyError::TooSlow),
             _ if is_encoded(&head.headers) => Err(BodyError::Encoded),
             _ if !is_json(&head.headers) => Err(BodyError::NotJsonType),
@@ -150,7 +153,7 @@ pub(super) async fn optional_json<T: DeserializeOwned + Default>(
     if body.is_end_stream() {
         return Ok(T::default());
     }
-    let bytes = read_body(app, body).await?;
+    let bytes = read_up_to(body, body_bytes_max(app, &head.extensions)).await?;
     if !bytes.is_empty() && is_encoded(&head.headers) {
         return Err(BodyError::Encoded.into());
     }
@@ -174,7 +177,21 @@ fn form_fields(bytes: &[u8]) -> Unused {
 
 /// Reads a whole body, within the limits of size and time.
 pub async fn read_body(app: &App, body: Body) -> Result<Vec<u8>, BodyError> {
-    let bytes = tokio::time::timeout(BODY_TIMEOUT, read(body, app.limits.request_bytes_max));
+    read_up_to(body, app.limits.request_bytes_max).await
+}
+
+/// Marks a request whose body may hold a job's checkpoint.
+#[derive(Clone, Copy, Debug)]
+pub struct MayHoldCheckpoint;
+
+pub fn body_bytes_max(app: &App, extensions: &axum::http::Extensions) -> usize {
+    let checkpoint = extensions.get::<MayHoldCheckpoint>();
+    app.limits.request_bytes_max
+        + checkpoint.map_or(0, |_| accord_raft::machine::channel::CHECKPOINT_BYTES_MAX)
+}
+
+async fn read_up_to(body: Body, bytes_max: usize) -> Result<Vec<u8>, BodyError> {
+    let bytes = tokio::time::timeout(BODY_TIMEOUT, read(body, bytes_max));
     bytes.await.map_err(|_| BodyError::TooSlow)?
 }
 

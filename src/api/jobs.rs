@@ -38,7 +38,7 @@ struct View<'a> {
     attempt: u32,
     attempts_max: u32,
     created_at: u64,
-    /// The time of the next attempt. Present only while the job waits for a retry.
+    /// The time of the next attempt. Present only while the job waits.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_attempt_at: Option<u64>,
     /// The node that runs the job. Present only during an attempt.
@@ -49,6 +49,27 @@ struct View<'a> {
     reply_seq: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_error: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_expires_at: Option<u64>,
+    /// Present only after the agent has asked to wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waits_for: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    question: Option<QuestionView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<UsageView>,
+}
+
+#[derive(Debug, Serialize)]
+struct QuestionView {
+    id: Uuid,
+    seq: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct UsageView {
+    input_tokens: u64,
+    output_tokens: u64,
 }
 
 pub async fn list(
@@ -102,11 +123,22 @@ pub async fn cancel(
 }
 
 fn view(job: &Job) -> View<'_> {
-    let (mut next_attempt_at, mut running_on, mut reply_seq) = (None, None, None);
+    let work = job.work.as_deref();
+    let question = work
+        .and_then(|it| it.question)
+        .filter(|_| !job.state.is_over());
+    let (mut next_attempt_at, mut running_on, mut lease_expires_at, mut waits_for) =
+        (None, None, None, None);
+    let mut reply_seq = work.and_then(|it| it.answer);
     match job.state {
         JobState::Pending | JobState::Cancelled => {}
         JobState::Running { node, .. } => running_on = Some(node),
         JobState::Waiting { until_ms } => next_attempt_at = Some(until_ms),
+        JobState::Leased { until_ms } => lease_expires_at = Some(until_ms),
+        JobState::Paused { .. } => {
+            next_attempt_at = Some(job.due_ms);
+            waits_for = Some(if question.is_some() { "reply" } else { "time" });
+        }
         JobState::Done { reply } | JobState::Failed { reply } => reply_seq = Some(reply),
     }
     View {
@@ -124,6 +156,16 @@ fn view(job: &Job) -> View<'_> {
         node: running_on,
         reply_seq,
         last_error: job.last_error.as_deref(),
+        lease_expires_at,
+        waits_for,
+        question: question.map(|it| QuestionView {
+            id: Uuid::from_bytes(it.id),
+            seq: it.seq,
+        }),
+        usage: work.and_then(|it| it.usage).map(|it| UsageView {
+            input_tokens: it.input_tokens,
+            output_tokens: it.output_tokens,
+        }),
     }
 }
 
@@ -174,6 +216,7 @@ mod tests {
             due_ms: 9,
             created_ms: 5,
             last_error: Some("refused".to_owned()),
+            work: None,
         };
         let json = |job: &Job| serde_json::to_string(&view(job)).unwrap();
         let begin = "{\"id\":\"00000000-0000-0000-0000-000000000007\",\"seq\":3,\"agent\":\"ask\",\

@@ -157,6 +157,7 @@ pub async fn post(
     if draft.extras.is_some() {
         ops::change::require_level(&app).await?;
     }
+    ops::calls::assign(&app, &caller, &channel, &mut draft)?;
     app.counters.messages_in.one();
 
     if let Some(deliver_at) = post.deliver_at {

@@ -298,6 +298,11 @@ fn write_agent_metrics(text: &mut Text, app: &App) {
         "Due jobs that wait for a slot on this node.",
         load.waiting as f64,
     );
+    text.gauge(
+        "agent_jobs_unclaimed",
+        "Jobs that wait for a worker.",
+        app.node.unclaimed_jobs() as f64,
+    );
     let agents = &app.agents.all;
     for (name, help, counts) in [
         ("agent_running", "Attempts in progress.", load.running),

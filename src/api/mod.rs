@@ -31,6 +31,7 @@ pub mod servers;
 pub mod shares;
 pub mod state;
 pub mod web;
+pub mod work;
 
 use accord_raft::ChannelEra;
 use accord_raft::machine::Pos;

@@ -11,6 +11,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use accord_raft::machine::channel::LEASE_MS_MAX;
+use accord_raft::machine::directory::agents::Triggers;
 use hyper::http::HeaderName;
 use hyper::http::header;
 use serde::Deserialize;
@@ -32,9 +34,15 @@ const SYSTEM_PROMPT_BYTES_MAX: usize = 64 << 10;
 const MODEL_CHARS_MAX: usize = 200;
 /// The maximum number of context messages sent to an agent with a command.
 pub const CONTEXT_MESSAGES_MAX: usize = 200;
+/// The allowed lengths of a lease.
+pub const LEASE_MS: RangeInclusive<u64> = 100..=LEASE_MS_MAX;
+/// The default lengths of a lease. A worker's library sends heartbeats, but a webhook's service may send none.
+const WORKER_LEASE_MS: u64 = 30_000;
+const WEBHOOK_LEASE_MS: u64 = 300_000;
+const AWAY_MS_MAX: u64 = 86_400_000;
 
 /// An unvalidated `[[agent]]` section.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AgentSection {
     pub name: String,
@@ -66,6 +74,10 @@ pub struct AgentSection {
     pub concurrency: Option<usize>,
     pub state: Option<bool>,
     pub serial: Option<bool>,
+    pub reply: Option<String>,
+    pub triggers: Option<Vec<String>>,
+    pub shared: Option<bool>,
+    pub lease_ms: Option<u64>,
 }
 
 /// The validated configuration of an agent.
@@ -78,6 +90,24 @@ pub struct AgentConfig {
     pub retry: RetryPolicy,
     /// The maximum number of concurrent attempts for this agent on one node.
     pub concurrency: usize,
+    /// Whether the reply is a streamed message.
+    pub is_streamed: bool,
+    pub triggers: Triggers,
+    /// Whether the agents of servers may use this one's model.
+    pub is_shared: bool,
+    pub lease_ms: u64,
+}
+
+impl AgentConfig {
+    /// Returns the settings of a server's worker agent.
+    pub fn default_worker() -> AgentConfig {
+        let section = AgentSection {
+            name: "worker".to_owned(),
+            kind: "worker".to_owned(),
+            ..AgentSection::default()
+        };
+        check(section).expect("the defaults are valid")
+    }
 }
 
 /// The attempt limit and exponential backoff of an agent's jobs.
@@ -95,6 +125,17 @@ pub enum AgentKind {
     Builtin,
     OpenAi(OpenAiConfig),
     Webhook(WebhookConfig),
+    Worker(WorkerConfig),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WorkerConfig {
+    /// Whether a claim has the channel's state.
+    pub has_state: bool,
+    pub is_serial: bool,
+    pub context: ContextConfig,
+    /// The time that a due job waits for a claim. Zero means no limit.
+    pub away: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,14 +200,64 @@ impl AgentKind {
             AgentKind::Builtin => "builtin",
             AgentKind::OpenAi(_) => "openai",
             AgentKind::Webhook(_) => "webhook",
+            AgentKind::Worker(_) => "worker",
         }
     }
 
-    /// Whether the agent calls an external service.
+    pub fn is_serial(&self) -> bool {
+        match self {
+            AgentKind::Builtin => false,
+            AgentKind::OpenAi(config) => config.is_serial,
+            AgentKind::Webhook(config) => config.is_serial,
+            AgentKind::Worker(config) => config.is_serial,
+        }
+    }
+
+    /// Whether the agent gets the channel's state.
+    pub fn has_state(&self) -> bool {
+        match self {
+            AgentKind::Builtin | AgentKind::OpenAi(_) => false,
+            AgentKind::Webhook(config) => config.has_state,
+            AgentKind::Worker(config) => config.has_state,
+        }
+    }
+
+    pub fn context(&self) -> ContextConfig {
+        match self {
+            AgentKind::Builtin => ContextConfig {
+                messages_max: 0,
+                tokens_max: 0,
+            },
+            AgentKind::OpenAi(config) => config.context,
+            AgentKind::Webhook(config) => config.context,
+            AgentKind::Worker(config) => config.context,
+        }
+    }
+
+    /// Returns how long a job waits for an agent that is unreachable, or claims nothing.
+    pub fn away_max(&self) -> Duration {
+        match self {
+            AgentKind::Builtin => Duration::ZERO,
+            AgentKind::OpenAi(config) => config.timeouts.away,
+            AgentKind::Webhook(config) => config.timeouts.away,
+            AgentKind::Worker(config) => config.away,
+        }
+    }
+
+    /// Returns the address that nodes call, if there is one.
+    pub fn endpoint(&self) -> Option<(&Endpoint, &Timeouts)> {
+        match self {
+            AgentKind::Builtin | AgentKind::Worker(_) => None,
+            AgentKind::OpenAi(config) => Some((&config.endpoint, &config.timeouts)),
+            AgentKind::Webhook(config) => Some((&config.endpoint, &config.timeouts)),
+        }
+    }
+
+    /// Whether the agent runs outside the node.
     pub fn is_external(&self) -> bool {
         match self {
             AgentKind::Builtin => false,
-            AgentKind::OpenAi(_) | AgentKind::Webhook(_) => true,
+            AgentKind::OpenAi(_) | AgentKind::Webhook(_) | AgentKind::Worker(_) => true,
         }
     }
 }
@@ -196,27 +287,42 @@ pub fn check_agents(sections: Vec<AgentSection>) -> Result<Vec<AgentConfig>, Con
 }
 
 fn check(section: AgentSection) -> Result<AgentConfig, ConfigError> {
-    check_name(&section.name)?;
+    check_agent_name(&section.name).map_err(|reason| invalid("agent.name", reason))?;
     let keys = KeyValidator(&section.name);
     let kind = match section.kind.as_str() {
         "builtin" => {
             keys.reject_keys(
                 &section,
                 "builtin",
-                &[OPENAI_KEYS, WEBHOOK_KEYS, EXTERNAL_KEYS],
+                &[
+                    OPENAI_KEYS,
+                    WEBHOOK_KEYS,
+                    LEASE_KEYS,
+                    HTTP_KEYS,
+                    EXTERNAL_KEYS,
+                ],
             )?;
             AgentKind::Builtin
         }
         "openai" => {
-            keys.reject_keys(&section, "openai", &[WEBHOOK_KEYS])?;
+            keys.reject_keys(&section, "openai", &[WEBHOOK_KEYS, LEASE_KEYS])?;
             AgentKind::OpenAi(openai(&keys, &section)?)
         }
         "webhook" => {
             keys.reject_keys(&section, "webhook", &[OPENAI_KEYS])?;
             AgentKind::Webhook(webhook(&keys, &section)?)
         }
+        "worker" => {
+            let concurrency: &[KeyGiven] = &[("concurrency", |s| s.concurrency.is_some())];
+            keys.reject_keys(
+                &section,
+                "worker",
+                &[OPENAI_KEYS, WEBHOOK_KEYS, HTTP_KEYS, concurrency],
+            )?;
+            AgentKind::Worker(worker(&keys, &section)?)
+        }
         _ => {
-            let reason = "must be \"builtin\", \"openai\" or \"webhook\"";
+            let reason = "must be \"builtin\", \"openai\", \"webhook\" or \"worker\"";
             return Err(keys.invalid("kind", reason));
         }
     };
@@ -224,9 +330,20 @@ fn check(section: AgentSection) -> Result<AgentConfig, ConfigError> {
         AgentKind::Builtin => "Built in: works without any network.".to_owned(),
         AgentKind::OpenAi(ref openai) => format!("Asks the model {}.", openai.model),
         AgentKind::Webhook(_) => "Calls a webhook.".to_owned(),
+        AgentKind::Worker(_) => "Runs on a worker.".to_owned(),
     });
-    keys.text("description", &description, DESCRIPTION_CHARS_MAX)?;
+    check_description(&description).map_err(|reason| keys.invalid("description", reason))?;
+    let lease_ms = match kind {
+        AgentKind::Webhook(_) => WEBHOOK_LEASE_MS,
+        _ => WORKER_LEASE_MS,
+    };
     Ok(AgentConfig {
+        is_streamed: parse_reply(section.reply.as_deref())
+            .map_err(|it| keys.invalid("reply", it))?,
+        triggers: parse_triggers(section.triggers.as_deref())
+            .map_err(|it| keys.invalid("triggers", it))?,
+        is_shared: section.shared.unwrap_or(false),
+        lease_ms: keys.number("lease_ms", section.lease_ms, lease_ms, LEASE_MS)?,
         retry: retry(&keys, &section)?,
         concurrency: keys.number("concurrency", section.concurrency, 8, 1..=256)?,
         name: section.name,
@@ -285,6 +402,21 @@ fn webhook(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<WebhookCon
     })
 }
 
+fn worker(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<WorkerConfig, ConfigError> {
+    let away = keys.number(
+        "away_timeout_ms",
+        section.away_timeout_ms,
+        AWAY_MS_MAX,
+        0..=AWAY_MS_MAX,
+    )?;
+    Ok(WorkerConfig {
+        has_state: section.state.unwrap_or(false),
+        is_serial: section.serial.unwrap_or(false),
+        context: context(keys, section)?,
+        away: Duration::from_millis(away),
+    })
+}
+
 fn context(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<ContextConfig, ConfigError> {
     let messages = section.context_messages;
     let tokens = section.context_tokens_max;
@@ -319,7 +451,7 @@ fn timeouts(
     let total = section.timeout_ms;
     let total = keys.number("timeout_ms", total, defaults.total_ms, 100..=3_600_000)?;
     let away = section.away_timeout_ms;
-    let away = keys.number("away_timeout_ms", away, 3_600_000, 0..=86_400_000)?;
+    let away = keys.number("away_timeout_ms", away, 3_600_000, 0..=AWAY_MS_MAX)?;
     let within_total = 50..=total.max(50);
     let part = |key, value, default: u64| {
         let value = keys.number(key, value, default.min(total), within_total.clone())?;
@@ -355,7 +487,67 @@ fn retry(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<RetryPolicy,
     })
 }
 
-fn check_name(name: &str) -> Result<(), ConfigError> {
+/// Returns whether the value of `reply` asks for a streamed message.
+pub fn parse_reply(reply: Option<&str>) -> Result<bool, &'static str> {
+    match reply {
+        None | Some("message") => Ok(false),
+        Some("stream") => Ok(true),
+        Some(_) => Err("must be \"message\" or \"stream\""),
+    }
+}
+
+pub fn reply_name(is_streamed: bool) -> &'static str {
+    if is_streamed { "stream" } else { "message" }
+}
+
+pub fn parse_triggers(names: Option<&[String]>) -> Result<Triggers, &'static str> {
+    const REASON: &str = "must list one or more of \"command\", \"reply\" and \"direct\"";
+    let mut triggers = Triggers {
+        command: names.is_none(),
+        ..Triggers::default()
+    };
+    for name in names.unwrap_or_default() {
+        match name.as_str() {
+            "command" => triggers.command = true,
+            "reply" => triggers.reply = true,
+            "direct" => triggers.direct = true,
+            _ => return Err(REASON),
+        }
+    }
+    Some(triggers)
+        .filter(|it| *it != Triggers::default())
+        .ok_or(REASON)
+}
+
+pub fn trigger_names(
+    Triggers {
+        command,
+        reply,
+        direct,
+    }: Triggers,
+) -> Vec<&'static str> {
+    let all = [("command", command), ("reply", reply), ("direct", direct)];
+    all.into_iter()
+        .filter_map(|(name, is_set)| is_set.then_some(name))
+        .collect()
+}
+
+pub fn check_description(text: &str) -> Result<(), String> {
+    check_line(text, DESCRIPTION_CHARS_MAX)
+}
+
+fn check_line(text: &str, chars_max: usize) -> Result<(), String> {
+    let chars = text.chars().count();
+    match (1..=chars_max).contains(&chars) && !text.chars().any(char::is_control) {
+        true => Ok(()),
+        false => Err(format!(
+            "must be 1 to {chars_max} characters without line breaks"
+        )),
+    }
+}
+
+/// Validates an agent's name. The error completes a sentence about it.
+pub fn check_agent_name(name: &str) -> Result<(), String> {
     let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '-' | '_');
     let good = name.len() <= NAME_CHARS_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())
@@ -366,11 +558,11 @@ fn check_name(name: &str) -> Result<(), ConfigError> {
              starting with a letter, not \"{}\"",
             name.escape_debug()
         );
-        return Err(invalid("agent.name", reason));
+        return Err(reason);
     }
     if BUILTIN_COMMANDS.contains(&name) {
         let reason = format!("must not be \"{name}\": that is a command of the built-in agent");
-        return Err(invalid("agent.name", reason));
+        return Err(reason);
     }
     Ok(())
 }
@@ -387,6 +579,7 @@ const OPENAI_KEYS: &[KeyGiven] = &[
     ("system_prompt", |s| s.system_prompt.is_some()),
     ("system_role", |s| s.system_role.is_some()),
     ("stream", |s| s.stream.is_some()),
+    ("shared", |s| s.shared.is_some()),
     ("reply_tokens_max", |s| s.reply_tokens_max.is_some()),
 ];
 
@@ -394,18 +587,29 @@ const WEBHOOK_KEYS: &[KeyGiven] = &[
     ("url", |s| s.url.is_some()),
     ("secret_env", |s| s.secret_env.is_some()),
     ("secret_file", |s| s.secret_file.is_some()),
-    ("state", |s| s.state.is_some()),
 ];
 
-/// Keys shared by both kinds that call an external service.
+/// Keys of the kinds whose jobs an outside service can hold.
+const LEASE_KEYS: &[KeyGiven] = &[
+    ("state", |s| s.state.is_some()),
+    ("lease_ms", |s| s.lease_ms.is_some()),
+];
+
+/// Keys of all kinds but the built-in one.
 const EXTERNAL_KEYS: &[KeyGiven] = &[
     ("serial", |s| s.serial.is_some()),
-    ("proxy", |s| s.proxy.is_some()),
+    ("reply", |s| s.reply.is_some()),
+    ("triggers", |s| s.triggers.is_some()),
     ("context_messages", |s| s.context_messages.is_some()),
     ("context_tokens_max", |s| s.context_tokens_max.is_some()),
+    ("away_timeout_ms", |s| s.away_timeout_ms.is_some()),
+];
+
+/// Keys of the kinds that a node calls.
+const HTTP_KEYS: &[KeyGiven] = &[
+    ("proxy", |s| s.proxy.is_some()),
     ("timeout_ms", |s| s.timeout_ms.is_some()),
     ("connect_timeout_ms", |s| s.connect_timeout_ms.is_some()),
-    ("away_timeout_ms", |s| s.away_timeout_ms.is_some()),
     ("first_byte_timeout_ms", |s| {
         s.first_byte_timeout_ms.is_some()
     }),
@@ -438,12 +642,7 @@ impl KeyValidator<'_> {
     }
 
     fn text(&self, key: &str, text: &str, chars_max: usize) -> Result<(), ConfigError> {
-        let chars = text.chars().count();
-        if (1..=chars_max).contains(&chars) && !text.chars().any(char::is_control) {
-            return Ok(());
-        }
-        let reason = format!("must be 1 to {chars_max} characters without line breaks");
-        Err(self.invalid(key, reason))
+        check_line(text, chars_max).map_err(|reason| self.invalid(key, reason))
     }
 
     fn number<T>(
@@ -583,7 +782,7 @@ backoff_ms = 500
         let defaults = |text: &str| match &parse(text).unwrap()[0].kind {
             AgentKind::OpenAi(config) => config.timeouts,
             AgentKind::Webhook(config) => config.timeouts,
-            AgentKind::Builtin => panic!("it asks nobody"),
+            AgentKind::Builtin | AgentKind::Worker(_) => panic!("it asks nobody"),
         };
         let seconds = |times: Timeouts| {
             [times.total, times.first_byte, times.idle].map(|time| time.as_secs())

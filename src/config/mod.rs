@@ -171,7 +171,10 @@ impl Config {
 
     /// Returns whether the process holds a key or a token in its memory or environment.
     pub fn has_secrets(&self) -> bool {
-        let calls_out = self.agents.iter().any(|agent| agent.kind.is_external());
+        let calls_out = self
+            .agents
+            .iter()
+            .any(|agent| agent.kind.endpoint().is_some());
         calls_out || self.access.has_credentials() || self.tls != TlsConfig::default()
     }
 

@@ -19,15 +19,18 @@ pub enum Right {
     Impersonate = 8,
     /// Create channels, and manage them
     Create = 16,
+    /// Claim the jobs of worker agents, with their context
+    Work = 32,
 }
 
 impl Right {
-    pub const ALL: [Right; 5] = [
+    pub const ALL: [Right; 6] = [
         Right::Read,
         Right::Write,
         Right::Manage,
         Right::Impersonate,
         Right::Create,
+        Right::Work,
     ];
 
     pub fn name(self) -> &'static str {
@@ -37,6 +40,7 @@ impl Right {
             Right::Manage => "manage",
             Right::Impersonate => "impersonate",
             Right::Create => "create",
+            Right::Work => "work",
         }
     }
 }
@@ -47,7 +51,10 @@ pub struct Rights(pub u8);
 
 impl Rights {
     pub fn allow(self, right: Right) -> bool {
-        let is_included = matches!(right, Right::Read | Right::Write | Right::Create);
+        let is_included = matches!(
+            right,
+            Right::Read | Right::Write | Right::Create | Right::Work
+        );
         self.names(right) || is_included && self.names(Right::Manage)
     }
 

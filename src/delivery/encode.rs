@@ -156,7 +156,7 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
             return write_state(out, change.pos, writes, *is_partial);
         }
         ChangeKind::Snapshot(snapshot) => return write_snapshot(out, change.pos, snapshot),
-        ChangeKind::Edited { .. } => ("edited", "seq"),
+        ChangeKind::Edited { .. } | ChangeKind::Restarted { .. } => ("edited", "seq"),
         ChangeKind::Deleted => ("deleted", "seq"),
         ChangeKind::Reaction { .. } => ("reaction", "seq"),
         ChangeKind::Appended { .. } | ChangeKind::Interrupted { .. } => ("appended", "seq"),
@@ -196,6 +196,10 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
             write_field(out, "index", index);
             write_field(out, "text", text.as_str());
             write_flag(out, "end", *is_end);
+        }
+        ChangeKind::Restarted { edited_ms } => {
+            out.extend_from_slice(br#","message":"","streaming":true"#);
+            write_field(out, "edited_at", edited_ms);
         }
         ChangeKind::Interrupted { index } => {
             write_field(out, "index", index);

@@ -43,6 +43,7 @@ pub struct App {
     pub heartbeats: Heartbeats,
     pub agents: Arc<Agents>,
     pub executor: Executor,
+    pub uncounted_calls: crate::agents::UncountedCalls,
     pub counters: Arc<Counters>,
     pub limits: Limits,
     pub cluster: String,

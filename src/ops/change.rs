@@ -3,11 +3,16 @@
 use std::sync::Arc;
 
 use accord_raft::ChangeReceipt;
+use accord_raft::ChangeResult;
 use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::ExecuteError;
+use accord_raft::Node;
 use accord_raft::PendingChange;
+use accord_raft::Range;
+use accord_raft::ReadError;
 use accord_raft::WriteError;
+use accord_raft::machine::Message;
 use accord_raft::machine::channel;
 use accord_raft::machine::channel::ChangeRejection;
 use accord_raft::machine::directory::CHANGES_LEVEL;
@@ -142,7 +147,17 @@ pub fn submit(
         Action::Delete => {
             actor.caller.require_identified(&app.access)?;
             let author = actor.required_author(app)?;
-            node.change(channel, &channel::Delete { seq, author })
+            let deleting = node.change(channel, &channel::Delete { seq, author });
+            match author {
+                Some(user) => Box::pin(or_delete_reply(
+                    node.clone(),
+                    Arc::clone(channel),
+                    seq,
+                    user.to_owned(),
+                    deleting,
+                )),
+                None => deleting,
+            }
         }
         Action::React {
             key: reaction,
@@ -202,7 +217,10 @@ pub async fn stop(
     let author = actor.required_author(app)?;
     let result = match (stop(author).await, author) {
         (Err(ExecuteError::Rejected(ChangeRejection::NotAuthor)), Some(user))
-            if is_reply_to_user(app, channel, seq, user).await? =>
+            if reply_to_user(&app.node, channel, seq, user)
+                .await
+                .map_err(|error| Problem::of_read(error, Subject::Channel))?
+                .is_some() =>
         {
             stop(None).await
         }
@@ -211,23 +229,52 @@ pub async fn stop(
     result.map_err(problem_of)
 }
 
-/// Whether the message `seq` replies to a message of `user`.
-async fn is_reply_to_user(
-    app: &App,
+/// Lets a user delete an agent's reply to that user's command, after the deletion as its author has failed.
+async fn or_delete_reply(
+    node: Node,
+    channel: Arc<Channel>,
+    seq: u64,
+    user: String,
+    deleting: PendingChange,
+) -> ChangeResult {
+    let result = deleting.await;
+    if !matches!(
+        result,
+        Err(ExecuteError::Rejected(ChangeRejection::NotAuthor))
+    ) {
+        return result;
+    }
+    match Box::pin(reply_to_user(&node, &channel, seq, &user)).await {
+        Ok(Some(reply)) if reply.agent.is_some() => {
+            node.change(&channel, &channel::Delete { seq, author: None })
+                .await
+        }
+        Ok(_) | Err(ReadError::Trimmed { .. }) => result,
+        Err(_) => Err(WriteError::NoLeader.into()),
+    }
+}
+
+/// Returns the message `seq` if it replies to a message of `user`.
+async fn reply_to_user(
+    node: &Node,
     channel: &Arc<Channel>,
     seq: u64,
     user: &str,
-) -> Result<bool, Problem> {
-    let (reply, _) = read::message(app, channel, seq, None, Consistency::Linearizable).await?;
-    let Some(id) = reply.reply_to else {
-        return Ok(false);
+) -> Result<Option<Message>, ReadError> {
+    let range = Range::After {
+        seq: seq - 1,
+        limit: 1,
     };
-    let question = app
-        .node
+    let mut page = node
+        .messages(channel, range, Consistency::Linearizable)
+        .await?;
+    let Some((id, reply)) = page.messages.pop().and_then(|it| Some((it.reply_to?, it))) else {
+        return Ok(None);
+    };
+    let question = node
         .find_message(channel, Uuid::from_bytes(id), seq)
-        .await;
-    let question = question.map_err(|error| Problem::of_read(error, Subject::Channel))?;
-    Ok(question.is_some_and(|it| it.username == user))
+        .await?;
+    Ok(question.filter(|it| it.username == user).map(|_| reply))
 }
 
 impl From<ChangeRejection> for Problem {

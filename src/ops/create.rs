@@ -10,6 +10,7 @@ use accord_raft::ReadError;
 use accord_raft::Server;
 use accord_raft::Visibility;
 use accord_raft::machine::directory::FIRST_MEMBERS_MAX;
+use accord_raft::machine::directory::WORK_LEVEL;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::machine::directory::rules;
 use accord_raft::machine::directory::visibility::Listed;
@@ -28,12 +29,14 @@ use super::post;
 use crate::access::Caller;
 use crate::access::Refusal;
 use crate::access::rights::Scope;
+use crate::agents::Defined;
+use crate::agents::defined::direct_name;
 use crate::config::rights::Right;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
 
-/// The stored name of every direct conversation.
+/// The stored name of a direct conversation between users.
 const DIRECT_NAME: &str = "direct conversation";
 
 #[derive(Debug, Deserialize)]
@@ -122,26 +125,40 @@ pub async fn direct(
     app: &App,
     caller: &Caller,
     server: Uuid,
-    others: Vec<String>,
+    mut others: Vec<String>,
+    agent: Option<&str>,
 ) -> Result<Listed, Problem> {
     let own = members::acting_user(app, caller, Scope::Server(server.into_bytes())).await?;
-    if others.is_empty() {
+    let agent = take_agent(app, server, &own, &mut others, agent).await?;
+    if others.is_empty() && agent.is_none() {
         return Err(Problem::bad_request(
             "The field \"users\" must name at least one user.",
         ));
     }
     let others = others.into_iter().filter(|user| user != own.as_str());
     let others = parse_users("users", others.collect(), DIRECT_USERS_MAX - 1)?;
-    if others.len() > 1 && !caller.imports(&app.access, Scope::Server(server.into_bytes())) {
+    if others.len() + usize::from(agent.is_some()) > 1
+        && !caller.imports(&app.access, Scope::Server(server.into_bytes()))
+    {
         check_not_blocked(app, server, &own, &others)?;
     }
     let users: BTreeSet<&str> = others.iter().chain([&own]).map(Username::as_str).collect();
+    let (id, name) = match &agent {
+        Some(agent) => {
+            let name = &agent.config.name;
+            (
+                keyed_id::of_direct_with_agent(server, &users, name, agent.first_group()),
+                direct_name(name),
+            )
+        }
+        None => (keyed_id::of_direct(server, &users), DIRECT_NAME.to_owned()),
+    };
     let new = NewChannel {
-        id: keyed_id::of_direct(server, &users),
+        id,
         visibility: Visibility::Direct,
         members: users.into_iter().map(|user| (user, 0)).collect(),
     };
-    let (name, advice) = (ChannelName::parse(DIRECT_NAME)?, RetryAdvice::Idempotent);
+    let (name, advice) = (ChannelName::parse(&name)?, RetryAdvice::Idempotent);
     let created = app.node.create_with_members(server, &name, new).await;
     let created = listed(
         app,
@@ -161,6 +178,49 @@ pub async fn direct(
         shown.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))?;
     }
     Ok(created)
+}
+
+/// Returns the agent of a new direct conversation: the one that is `named`, or else one that `others` lists, which it
+/// then removes. A name stands for a user if the cluster knows one, so that no manager can pose as a user.
+async fn take_agent<'a>(
+    app: &'a App,
+    server: Uuid,
+    own: &Username,
+    others: &mut Vec<String>,
+    named: Option<&str>,
+) -> Result<Option<Defined<'a>>, Problem> {
+    let id = server.into_bytes();
+    if let Some(name) = named {
+        super::agents::require_level(app).await?;
+        return match app.agents.configured(name) {
+            Some(agent) => Ok(Some(agent)),
+            None => super::agents::find(app, Scope::Server(id), name)
+                .await
+                .map(Some),
+        };
+    }
+    if app.node.feature_level() < WORK_LEVEL || others.len() > DIRECT_USERS_MAX {
+        return Ok(None);
+    }
+    for name in others.iter().filter(|name| *name != own.as_str()) {
+        let Some(agent) = app
+            .agents
+            .find_in(&app.node, id, name)
+            .map_err(read_failed)?
+        else {
+            continue;
+        };
+        // Released programs open a conversation with a configured agent's name, and admit a service under it.
+        let is_meant = match agent.of_server {
+            None => agent.config.triggers.direct || agent.topic().is_some(),
+            Some(_) => !app.node.knows_user(name).map_err(read_failed)?,
+        };
+        if is_meant {
+            others.retain(|other| *other != agent.config.name);
+            return Ok(Some(agent));
+        }
+    }
+    Ok(None)
 }
 
 /// Refuses a group conversation with a user who has blocked `own`. It would be a way around the block.

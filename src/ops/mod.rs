@@ -4,7 +4,9 @@
 //! input, applies rate limits and any rights that depend on the data, executes, and maps each rejection to a
 //! [`Problem`]. The route's guard or the socket's permit has already checked the basic right.
 
+pub mod agents;
 pub mod app;
+pub mod calls;
 pub mod change;
 pub mod create;
 pub mod drain;
@@ -26,6 +28,7 @@ pub mod schedule;
 pub mod signal;
 pub mod state;
 pub mod subscribe;
+pub mod work;
 
 use std::sync::Arc;
 

@@ -41,7 +41,7 @@ const KEY_REUSED: Kind = Kind::new(
     StatusCode::UNPROCESSABLE_ENTITY,
     "Idempotency key reused",
 );
-const TOO_MANY_JOBS: Kind = Kind::new(
+pub(super) const TOO_MANY_JOBS: Kind = Kind::new(
     "too-many-jobs",
     StatusCode::TOO_MANY_REQUESTS,
     "Too many jobs",
@@ -75,6 +75,7 @@ pub struct Sent {
     pub message: MessageBody,
     pub reply_to: Option<Uuid>,
     pub extras: Option<Arc<DraftExtras>>,
+    pub calls_agent: bool,
 }
 
 impl Sent {
@@ -83,6 +84,7 @@ impl Sent {
             message: draft.body.clone(),
             reply_to: draft.reply_to,
             extras: draft.extras.clone(),
+            calls_agent: draft.call.is_some(),
         }
     }
 
@@ -157,7 +159,7 @@ pub fn charge(app: &App, caller: &Caller) -> Result<(), Refusal> {
     caller.count(&app.access, LimitedAction::Message)
 }
 
-/// Validates a message and detects an agent command.
+/// Validates a message. [`calls::assign`](super::calls::assign) then detects an agent command.
 pub fn draft(
     app: &App,
     caller: &Caller,
@@ -172,10 +174,6 @@ pub fn draft(
         true => MessageBody::parse_optional(text, app.limits.message_bytes_max)?,
         false => MessageBody::parse(text, app.limits.message_bytes_max)?,
     };
-    // The text of a stream is incomplete, and an imported command was answered long ago.
-    let is_command = extras
-        .as_ref()
-        .is_none_or(|it| !it.is_streaming && it.timestamp_ms.is_none());
     Ok(Draft {
         id: Uuid::now_v7(),
         username: message.username.clone(),
@@ -183,7 +181,7 @@ pub fn draft(
         key: message.key.map(IdempotencyKey::parse).transpose()?,
         expected_head: None,
         reply_to: message.reply_to,
-        call: is_command.then(|| app.agents.call(text)).flatten(),
+        call: None,
         extras: extras
             .map(|extras| validate_extras(app, caller, scope, text, *extras))
             .transpose()?,

@@ -1,5 +1,6 @@
 //! Changes grants and bans.
 
+use accord_raft::JobsOf;
 use accord_raft::RuleError;
 use accord_raft::Visibility;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
@@ -44,6 +45,14 @@ pub async fn grant(
     if rights.named().contains(&Right::Create) {
         members::require_level(app).await?;
     }
+    if rights.named().contains(&Right::Work) {
+        if matches!(scope, Scope::Channel(..)) {
+            return Err(Problem::bad_request(
+                "The right \"work\" applies to a server or the cluster, because channels have no agents of their own.",
+            ));
+        }
+        super::agents::require_level(app).await?;
+    }
     match members_of(app, scope).await? {
         Some(members) if app.node.feature_level() >= MEMBERS_LEVEL => {
             members.grant(user, rights.0).await
@@ -71,6 +80,11 @@ pub async fn ban(
     change(app, user, scope, Change::Ban(is_banned)).await?;
     if hidden.is_some() {
         app.node.spread_directory().await;
+    }
+    if is_banned {
+        (app.node
+            .cancel_jobs(scope, user.as_str(), JobsOf::AgentOrUser))
+        .await;
     }
     Ok(())
 }

@@ -78,7 +78,8 @@ pub fn submit(
             reply_to: message.reply_to,
             extras: message.extras,
         };
-        post::draft(app, actor.caller, actor.scope, message)
+        let mut draft = post::draft(app, actor.caller, actor.scope, message)?;
+        super::calls::assign(app, actor.caller, channel, &mut draft).map(|()| draft)
     });
     let draft = Arc::new(TransactionDraft {
         transaction,
@@ -145,7 +146,7 @@ impl Committed {
     }
 }
 
-fn problem_of(transaction: &Transaction, rejection: StateRejection) -> Problem {
+pub(super) fn problem_of(transaction: &Transaction, rejection: StateRejection) -> Problem {
     let key = |write: usize| transaction.writes.get(write).map_or("", |(key, _)| key);
     match rejection {
         StateRejection::Invalid(error) => {

@@ -79,6 +79,20 @@ impl TransactionFields {
         }
     }
 
+    /// Parses the transaction of an agent's reply. Returns `None` if it is empty.
+    pub fn parse_in_reply(
+        WithUnused(fields, unused): WithUnused<Self>,
+    ) -> Result<Option<Transaction>, String> {
+        unused.require_neutral()?;
+        let request = fields.parse()?;
+        match request.message {
+            Some(_) => {
+                Err("The message of \"state\" is the reply, so it cannot have another.".to_owned())
+            }
+            None => Ok(Some(request.transaction).filter(|it| !it.is_empty())),
+        }
+    }
+
     /// Validates the fields. The error is a message for the client, and contains no key or value.
     pub fn parse(self) -> Result<TransactionRequest, String> {
         if self.username.is_some() && self.username.as_deref() != self.username() {

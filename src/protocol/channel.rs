@@ -27,12 +27,14 @@ pub struct MembershipView {
 pub struct DirectUsers {
     direct: bool,
     users: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     display_names: BTreeMap<String, String>,
 }
 
 impl DirectUsers {
-    pub fn new(users: Vec<String>, names: &DisplayNames) -> DirectUsers {
+    pub fn new(users: Vec<String>, agent: Option<&str>, names: &DisplayNames) -> DirectUsers {
         let named = users
             .iter()
             .filter_map(|user| Some((user.clone(), names.of(user)?)));
@@ -40,6 +42,7 @@ impl DirectUsers {
             direct: true,
             display_names: named.collect(),
             users,
+            agent: agent.map(str::to_owned),
         }
     }
 
@@ -50,7 +53,8 @@ impl DirectUsers {
             .users
             .iter()
             .map(|user| format!("@{}", self.display_names.get(user).unwrap_or(user)));
-        names.collect::<Vec<_>>().join(", ")
+        let agent = self.agent.iter().map(|agent| format!("@{agent}"));
+        names.chain(agent).collect::<Vec<_>>().join(", ")
     }
 }
 

@@ -117,6 +117,18 @@ impl<S: Send + Sync> FromRequestParts<S> for User {
     }
 }
 
+/// The `{name}` of an agent in the path, not yet validated.
+#[derive(Debug)]
+pub struct AgentInPath(pub String);
+
+impl<S: Send + Sync> FromRequestParts<S> for AgentInPath {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        Ok(AgentInPath(path_text(parts, state, "name").await?))
+    }
+}
+
 /// The `seq` of the message in the path.
 #[derive(Clone, Copy, Debug)]
 pub struct Seq(pub u64);

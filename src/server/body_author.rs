@@ -28,7 +28,8 @@ pub async fn find(
     scope: Scope,
     body: &mut Body,
 ) -> Result<Option<Username>, Problem> {
-    let _memory = memory::reserve_body(app, caller.share(scope), body).await?;
+    let bytes = memory::body_bytes(body, app.limits.request_bytes_max);
+    let _memory = memory::reserve_body(app, caller.share(scope), bytes).await?;
     let bytes = extract::read_body(app, std::mem::take(body)).await?;
     let names: Names = object(&bytes).unwrap_or_default();
     *body = bytes.into();

@@ -26,7 +26,7 @@ const MEMBER_BYTES: usize = 32;
 pub async fn take_turn(State(app): State<Arc<App>>, mut request: Request, next: Next) -> Response {
     let mut members = 0;
     // A slow upload must not hold a large part of the pool, and a body may not declare its length.
-    if body_bytes(&app, request.body()) > SINGLE_BYTES_MAX {
+    if body_bytes(request.body(), app.limits.request_bytes_max) > SINGLE_BYTES_MAX {
         match extract::read_body(&app, std::mem::take(request.body_mut())).await {
             Ok(bytes) => {
                 members = bytes.len().saturating_sub(SINGLE_BYTES_MAX) / MEMBER_BYTES;

@@ -78,6 +78,10 @@ pub enum Need {
     Member,
     /// Requires `manage`. In a direct conversation it admits its users, and the operation decides.
     Manage,
+    /// Requires `work`, or an anonymous client to which `anonymous_manage` applies.
+    Work,
+    /// Requires no credential, because the handler checks a job's lease. Only a wrong lease is charged as a request.
+    Lease,
 }
 
 impl Need {
@@ -212,9 +216,15 @@ async fn admit(
         Need::Signal => LimitedAction::Signal,
         _ => LimitedAction::Request,
     };
-    caller
-        .authenticate(&app.access, credential.as_deref(), act)
-        .await?;
+    match need {
+        // A job can outlast the token with which it was claimed.
+        Need::Lease => drop(head.extensions.insert(extract::MayHoldCheckpoint)),
+        _ => {
+            caller
+                .authenticate(&app.access, credential.as_deref(), act)
+                .await?
+        }
+    }
     caller.claims_import = caller.name().is_some()
         && !head.method.is_safe()
         && (head.headers.get("accord-import")).is_some_and(|value| value == "true");
@@ -282,7 +292,7 @@ async fn authorize(
         return Ok(caller.require_participant(access, server, channel).await?);
     }
     let right = match need {
-        Need::Nothing => return Ok(()),
+        Need::Nothing | Need::Lease => return Ok(()),
         Need::Monitor if matches!(caller.identity, Identity::Key(_)) => return Ok(()),
         Need::List if caller.user().is_some() => {
             return Ok(caller.require_admissible(access, scope).await?);
@@ -298,7 +308,7 @@ async fn authorize(
         Need::Operate | Need::Create if caller.is_open => Right::Write,
         Need::Create if caller.may_create(access, scope) => return Ok(()),
         Need::Create => Right::Create,
-        Need::Administer | Need::Delete if caller.identity == Identity::Anonymous => {
+        Need::Administer | Need::Delete | Need::Work if caller.identity == Identity::Anonymous => {
             caller.require_identified(access)?;
             match caller.require(access, Right::Read, scope).await {
                 // A repeated deletion must reach its handler.
@@ -311,6 +321,7 @@ async fn authorize(
             }
         }
         Need::Delete => return Ok(caller.require_deletion(access, scope).await?),
+        Need::Work => Right::Work,
         Need::Monitor | Need::Operate | Need::Administer | Need::Manage => Right::Manage,
     };
     Ok(caller.require(access, right, scope).await?)

@@ -53,7 +53,16 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
     );
     let _memory = match request.body().is_end_stream() {
         true => None,
-        false => match reserve_body(&app, share, request.body()).await {
+        false => match reserve_body(
+            &app,
+            share,
+            body_bytes(
+                request.body(),
+                extract::body_bytes_max(&app, request.extensions()),
+            ),
+        )
+        .await
+        {
             Ok(memory) => Some(memory),
             Err(problem) => {
                 extract::discard(request.into_body()).await;
@@ -82,26 +91,19 @@ pub async fn reserve_memory(State(app): State<Arc<App>>, request: Request, next:
 }
 
 /// Reserves memory for a request body.
-pub fn reserve_body<'a>(
-    app: &'a App,
-    share: Share,
-    body: &Body,
-) -> impl Future<Output = Result<BodyMemory, Problem>> + use<'a> {
-    let bytes = body_bytes(app, body);
-    async move {
-        let share = match bytes > SMALL_BYTES {
-            true => {
-                let permit = Box::pin(app.pools.uploads.take_within(share, bytes, WAIT_MAX));
-                Some(permit.await.ok_or_else(overloaded)?)
-            }
-            false => None,
-        };
-        let command = hold(app.node.commands(), bytes).await;
-        Ok(BodyMemory {
-            _command: command.ok_or_else(overloaded)?,
-            _share: share,
-        })
-    }
+pub async fn reserve_body(app: &App, share: Share, bytes: usize) -> Result<BodyMemory, Problem> {
+    let share = match bytes > SMALL_BYTES {
+        true => {
+            let permit = Box::pin(app.pools.uploads.take_within(share, bytes, WAIT_MAX));
+            Some(permit.await.ok_or_else(overloaded)?)
+        }
+        false => None,
+    };
+    let command = hold(app.node.commands(), bytes).await;
+    Ok(BodyMemory {
+        _command: command.ok_or_else(overloaded)?,
+        _share: share,
+    })
 }
 
 /// Reserves `bytes`. Returns `None` on timeout.
@@ -115,10 +117,9 @@ async fn hold(budget: &Arc<Budget>, bytes: usize) -> Option<Reservation> {
 }
 
 /// Returns an upper bound on the number of body bytes that the handler will read.
-pub fn body_bytes(app: &App, body: &Body) -> usize {
+pub fn body_bytes(body: &Body, bytes_max: usize) -> usize {
     let bytes = body.size_hint().exact();
     let bytes = bytes.and_then(|bytes| usize::try_from(bytes).ok());
-    let bytes_max = app.limits.request_bytes_max;
     bytes.map_or(bytes_max, |bytes| bytes.min(bytes_max))
 }
 

@@ -235,6 +235,7 @@ pub async fn serve(
         heartbeats: Heartbeats::default(),
         agents,
         executor,
+        uncounted_calls: Arc::default(),
         counters,
         limits: config.limits,
         cluster: config.cluster.clone(),

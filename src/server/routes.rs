@@ -38,6 +38,7 @@ use crate::api::scrub;
 use crate::api::servers;
 use crate::api::state;
 use crate::api::web;
+use crate::api::work;
 use crate::ops::app::App;
 use crate::socket;
 
@@ -79,6 +80,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::POST, "/api/dev/nodes", Need::Administer, web::dev_nodes::add, &[])
         .add(Method::DELETE, "/api/dev/nodes/{node}", Need::Administer, web::dev_nodes::remove, &[])
         .add(Method::GET, "/api/agents", Need::List, agents::list, &[])
+        .add(Method::POST, "/api/agents/{name}/claim", Need::Work, work::claim, &[Json])
         .add(Method::GET, "/api/me/channels", Need::List, members::my_channels, &[])
         .add(Method::GET, "/api/servers", Need::List, servers::list, &[])
         .add(Method::POST, "/api/servers", Need::Operate, servers::create, &[Json])
@@ -86,6 +88,11 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json, DryRun])
         .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[])
         .add(Method::GET, "/api/servers/{server}/usage", Need::Operate, servers::usage, &[])
+        .add(Method::GET, "/api/servers/{server}/agents", Need::List, agents::list_in_server, &[])
+        .add(Method::GET, "/api/servers/{server}/agents/{name}", Need::Administer, agents::show, &[])
+        .add(Method::PUT, "/api/servers/{server}/agents/{name}", Need::Administer, agents::define, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}/agents/{name}", Need::Administer, agents::delete, &[])
+        .add(Method::POST, "/api/servers/{server}/agents/{name}/claim", Need::Work, work::claim, &[Json])
         .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list, &[])
         .add(Method::POST, "/api/servers/{server}/channels", Need::Create, channels::create, &[Json, User])
         .add(Method::POST, "/api/servers/{server}/direct", Need::Write, channels::open_direct, &[Json, User])
@@ -116,6 +123,11 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs", Need::Read, jobs::list, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Read, jobs::show, &[])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Write, jobs::cancel, &[User])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/heartbeat", Need::Lease, work::heartbeat, &[Json])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/append", Need::Lease, work::append, &[Json])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/wait", Need::Lease, work::wait, &[Json])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/complete", Need::Lease, work::complete, &[Json])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/fail", Need::Lease, work::fail, &[Json])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled", Need::Read, scheduled::list, &[User])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Read, scheduled::show, &[User])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Write, scheduled::cancel, &[User])

@@ -168,8 +168,9 @@ impl Sender {
             extras,
         };
         let scope = scope_of(target.channel);
-        let draft = post::draft(&self.app, self.permit.caller(), scope, message)
+        let mut draft = post::draft(&self.app, self.permit.caller(), scope, message)
             .map_err(|problem| problem.audited(&self.app.access, &self.permit, "send", scope))?;
+        crate::ops::calls::assign(&self.app, self.permit.caller(), target.channel, &mut draft)?;
         let sent = Sent::of(&draft);
         unacked.waiting(
             nonce.take(),
@@ -296,7 +297,7 @@ impl Sender {
             Err(problem) => return self.error(Some(channel), nonce, problem),
         };
         self.app.counters.acks.one();
-        let hint = accepts_hints
+        let hint = (accepts_hints && !sent.calls_agent)
             .then(|| self.app.agents.hint(sent.message.as_str()))
             .flatten();
         sent.acknowledge(&position, &self.username, &self.app.hub.names, |view| {

@@ -194,6 +194,7 @@ mod tests {
             message: MessageBody::parse(message, usize::MAX).unwrap(),
             reply_to: None,
             extras: None,
+            calls_agent: false,
         }
     }
 

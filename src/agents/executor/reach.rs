@@ -16,8 +16,9 @@ use uuid::Uuid;
 use super::JobTask;
 use super::Shared;
 use super::UNKNOWN_AGENT;
-use super::name_of;
+use super::verdict::Verdict;
 use crate::agents::Agent;
+use crate::agents::Defined;
 use crate::agents::away::Audience;
 use crate::agents::excerpt::Excerpt;
 use crate::agents::http::Connection;
@@ -42,33 +43,29 @@ impl Shared {
     /// Connects to the agent's external service. Returns `None` if no connection is needed.
     pub(super) async fn reach(
         &self,
-        agent: Option<&Agent>,
+        agent: Option<(&Agent, &Defined<'_>)>,
         node: &Node,
         channel: &Arc<Channel>,
         job_task: &JobTask,
     ) -> Result<Option<Connection>, ConnectOutcome> {
-        // An attempt beyond the limit fails without calling the agent.
-        let Some(agent) = agent.filter(|_| job_task.attempt <= job_task.attempts_max) else {
+        let Some((agent, defined)) = agent.filter(|_| job_task.verdict == Verdict::Run) else {
             return Ok(None);
         };
         match agent.connect(&self.agents).await {
             Ok(link) => {
                 if self.state().away.record_success(job_task.agent) {
-                    tracing::info!(
-                        agent = name_of(Some(agent)),
-                        "an agent can be reached again"
-                    );
+                    tracing::info!(agent = agent.config.name, "an agent can be reached again");
                 }
                 Ok(link)
             }
             Err(failure) => {
-                let context = self.context(node, channel);
+                let context = self.context(node, channel, defined, None);
                 if let Err(deleted) = Excerpt::read(&context, job_task.seq, 0).await
                     && !deleted.is_transient
                 {
                     return Err(ConnectOutcome::Over(deleted));
                 }
-                let max_wait = agent.away_max();
+                let max_wait = agent.config.kind.away_max();
                 let now_ms = node.now_ms();
                 let since_ms = job_task.since_ms.unwrap_or(now_ms);
                 if Duration::from_millis(now_ms.saturating_sub(since_ms)) >= max_wait {
@@ -88,7 +85,8 @@ impl Shared {
                         tracing::warn!(agent = name, reason = %failure, cause, "an agent cannot be reached");
                     }
                     Audience::Channel => {
-                        self.notify_channel(node, channel, job_task.job, name).await
+                        self.notify_channel(node, channel, job_task.job, &job_task.name)
+                            .await
                     }
                     Audience::Nobody => {}
                 }
@@ -151,7 +149,7 @@ impl Shared {
 
 /// Makes the failure permanent after the job has waited for `max_wait`. If waiting is disabled, the failure
 /// stays retryable.
-fn give_up(failure: Failure, max_wait: Duration) -> Failure {
+pub(super) fn give_up(failure: Failure, max_wait: Duration) -> Failure {
     let time = match max_wait.as_secs() {
         0 => return failure,
         seconds @ ..120 => format!("{seconds} s"),

@@ -58,7 +58,10 @@ pub struct Client(Connector);
 /// A successful response whose body has not been read yet.
 #[derive(Debug)]
 pub struct StreamingResponse {
+    pub status: u16,
     pub headers: HeaderMap,
+    /// The chunk that [`StreamingResponse::is_empty`] has read.
+    peeked: Option<Bytes>,
     body: Incoming,
     read_timeout: ReadTimeout,
     idle: Duration,
@@ -140,6 +143,8 @@ impl Client {
         let status = response.status();
         let (parts, body) = response.into_parts();
         let mut response = StreamingResponse {
+            status: status.as_u16(),
+            peeked: None,
             headers: parts.headers,
             body,
             read_timeout: ReadTimeout::FirstText { deadline, timeout },
@@ -178,6 +183,17 @@ impl Client {
 }
 
 impl StreamingResponse {
+    /// Returns whether the rest of the body has no bytes.
+    pub async fn is_empty(&mut self) -> Result<bool, Failure> {
+        while let Some(chunk) = self.chunk().await? {
+            if !chunk.is_empty() {
+                self.peeked = Some(chunk);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Switches to the idle timeout. Call it when the first text has arrived.
     pub fn mark_started(&mut self) {
         self.read_timeout = ReadTimeout::Idle;
@@ -185,6 +201,9 @@ impl StreamingResponse {
 
     /// Returns the next chunk of the body, or `None` at its end.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Failure> {
+        if let Some(peeked) = self.peeked.take() {
+            return Ok(Some(peeked));
+        }
         loop {
             let frame = self.body.frame();
             let frame = match self.read_timeout {

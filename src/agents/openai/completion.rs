@@ -3,6 +3,7 @@
 //! Servers differ in most fields, so the parser reads only those that it needs and ignores missing or unknown
 //! ones.
 
+use accord_raft::machine::channel::Usage;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -17,6 +18,7 @@ pub struct Chunk {
     pub text: Text,
     /// The finish reason. More text may still follow, because some servers set it in every chunk.
     pub end: Option<FinishReason>,
+    pub usage: Option<Usage>,
 }
 
 /// The reason why the model stopped.
@@ -34,6 +36,7 @@ pub enum FinishReason {
 struct Completion {
     choices: Option<Vec<Choice>>,
     error: Option<Value>,
+    usage: Option<Value>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -66,9 +69,13 @@ pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
             ..garbage("the model returned an error")
         });
     }
+    let usage = response.usage.as_ref().and_then(usage);
     let mut choices = response.choices.into_iter().flatten();
     let Some(choice) = choices.find(|choice| choice.index == 0) else {
-        return Ok(Chunk::default());
+        return Ok(Chunk {
+            usage,
+            ..Chunk::default()
+        });
     };
     let choice_content = choice.delta.or(choice.message);
     let text = choice_content.and_then(|choice_content| {
@@ -80,6 +87,14 @@ pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
     Ok(Chunk {
         text: text.unwrap_or_default(),
         end: choice.finish_reason.as_deref().and_then(end),
+        usage,
+    })
+}
+
+fn usage(fields: &Value) -> Option<Usage> {
+    Some(Usage {
+        input_tokens: fields["prompt_tokens"].as_u64()?,
+        output_tokens: fields["completion_tokens"].as_u64()?,
     })
 }
 
@@ -106,7 +121,11 @@ mod tests {
         let text = serde_json::from_str(&format!("{text:?}")).unwrap();
         assert_eq!(
             parse_chunk(json.as_bytes()),
-            Ok(Chunk { text, end }),
+            Ok(Chunk {
+                text,
+                end,
+                usage: None
+            }),
             "{json}"
         );
     }

@@ -1,7 +1,8 @@
 //! Chooses the request format that a server accepts. No I/O.
 //!
-//! Two features have two variants each, and no variant works on all servers. Reasoning models use a different
-//! name for the token limit, and some models' chat templates have no system role. The first request uses the
+//! Three features have two variants each, and no variant works on all servers. Reasoning models use a different
+//! name for the token limit, some models' chat templates have no system role, and some servers refuse
+//! the option that asks for token counts. The first request uses the
 //! most widely supported variants. If an error response mentions one of them, the request is retried with the
 //! other.
 
@@ -24,6 +25,8 @@ pub struct Dialect {
     pub completion_tokens: bool,
     /// Whether the system prompt is a separate message instead of a prefix of the first user message.
     pub system_role: bool,
+    /// Whether a streaming request asks for token counts.
+    pub asks_usage: bool,
 }
 
 impl Dialect {
@@ -34,6 +37,17 @@ impl Dialect {
             return None;
         }
         let reason = refusal.reason.as_deref()?.to_lowercase();
+        // A server that validates with Pydantic may report the field's name apart from its message.
+        if self.asks_usage
+            && ["stream_options", "extra inputs"]
+                .iter()
+                .any(|it| reason.contains(it))
+        {
+            return Some(Dialect {
+                asks_usage: false,
+                ..self
+            });
+        }
         let tokens = match self.completion_tokens {
             true => "max_completion_tokens",
             false => "max_tokens",
@@ -60,6 +74,7 @@ mod tests {
     const FIRST: Dialect = Dialect {
         completion_tokens: false,
         system_role: true,
+        asks_usage: false,
     };
 
     fn refusal(status: u16, reason: &str) -> Failure {

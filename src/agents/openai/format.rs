@@ -24,6 +24,8 @@ struct Request<'a> {
     messages: Vec<ChatMessage>,
     stream: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    stream_options: Option<serde_json::Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     max_tokens: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     max_completion_tokens: Option<u32>,
@@ -90,6 +92,8 @@ pub fn request(
         model: &config.model,
         messages: turns,
         stream: config.stream,
+        stream_options: (config.stream && dialect.asks_usage)
+            .then(|| serde_json::json!({"include_usage": true})),
         max_tokens: tokens.filter(|_| !dialect.completion_tokens),
         max_completion_tokens: tokens.filter(|_| dialect.completion_tokens),
     };
@@ -157,6 +161,7 @@ mod tests {
     const DIALECT: Dialect = Dialect {
         completion_tokens: false,
         system_role: true,
+        asks_usage: false,
     };
 
     fn config(tokens_max: usize, system_prompt: Option<&str>) -> OpenAiConfig {

@@ -34,8 +34,8 @@ use stream::StreamReader;
 
 /// The maximum size of a response that is not streamed.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of retries with another dialect: one for each of its two features.
-const DIALECT_RETRIES_MAX: usize = 2;
+/// The maximum number of retries with another dialect: one for each of its three features.
+const DIALECT_RETRIES_MAX: usize = 3;
 /// The initial and the maximum delay between retries while a server is starting.
 const STARTUP_DELAY: Duration = Duration::from_secs(1);
 const STARTUP_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -57,6 +57,7 @@ impl OpenAi {
         let dialect = Dialect {
             completion_tokens: false,
             system_role: config.system_role,
+            asks_usage: true,
         };
         OpenAi {
             config,
@@ -65,20 +66,17 @@ impl OpenAi {
         }
     }
 
-    /// Returns the maximum number of earlier messages in a request.
-    pub fn history_max(&self) -> usize {
-        self.config.context.messages_max
-    }
-
     /// Makes one attempt, appending the reply to `partial` as it arrives. `question` reads the current input.
+    /// `config` may have the system prompt of a server's agent.
     pub async fn call<F: Future<Output = Result<AgentInput, Failure>>>(
         &self,
+        config: &OpenAiConfig,
         client: &Client,
         link: Option<Connection>,
         question: impl Fn() -> F,
         partial: &Partial,
     ) -> Result<(), Failure> {
-        let result = match self.send(client, link, question).await {
+        let result = match self.send(config, client, link, question).await {
             Ok(response) => read(response, partial).await,
             Err(failure) => Err(failure),
         };
@@ -94,6 +92,7 @@ impl OpenAi {
     /// Sends the request. Retries with less history or another dialect if necessary, and while the server is starting.
     async fn send<F: Future<Output = Result<AgentInput, Failure>>>(
         &self,
+        config: &OpenAiConfig,
         client: &Client,
         mut link: Option<Connection>,
         question: impl Fn() -> F,
@@ -105,7 +104,7 @@ impl OpenAi {
         loop {
             // A server may take minutes to start, and text may be deleted meanwhile.
             let question = question().await?;
-            let body = format::request(&self.config, dialect, tokens_max, &question);
+            let body = format::request(config, dialect, tokens_max, &question);
             let sent_at = Instant::now();
             let result = self
                 .post(client, link.take(), &question, body.clone())
@@ -118,7 +117,7 @@ impl OpenAi {
                 Err(refusal) => refusal,
             };
             let shrinks = |&tokens: &usize| {
-                format::request(&self.config, dialect, tokens, &question).len() < body.len()
+                format::request(config, dialect, tokens, &question).len() < body.len()
             };
             if overflow::is_reported_by(&refusal)
                 && let Some(less) = overflow::smaller_limits(tokens_max, &body).find(shrinks)
@@ -127,7 +126,7 @@ impl OpenAi {
                 continue;
             }
             if let Some(other) = dialect.after(&refusal).filter(|_| retries_left > 0)
-                && format::request(&self.config, other, tokens_max, &question) != body
+                && format::request(config, other, tokens_max, &question) != body
             {
                 dialect = other;
                 retries_left -= 1;

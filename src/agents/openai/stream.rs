@@ -56,6 +56,9 @@ impl StreamReader {
         self.has_text_after_finish |= self.end.is_some() && !piece.text.is_empty();
         partial.push(&self.joiner.next(&piece.text));
         self.end = piece.end.or(self.end);
+        if let Some(usage) = piece.usage {
+            partial.set_usage(usage);
+        }
     }
 
     /// Checks that the received text is a complete reply. `ended_cleanly` is false if the connection failed

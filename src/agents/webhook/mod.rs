@@ -1,37 +1,34 @@
 //! A webhook agent receives the command as signed JSON and responds with the reply.
 //!
 //! Invariant: all requests with one idempotency key have a byte-identical body, unless the text of a message has changed
-//! or expired. The body therefore has no field that a reaction, a reply or the end of a stream changes.
+//! or expired, or a checkpoint was saved. The body therefore has no field that a reaction, a reply or the end of a stream changes.
 
 mod signature;
 pub mod stream;
 
 use std::time::SystemTime;
 
+use accord_raft::Lease;
 use accord_raft::machine::channel::Transaction;
-use bytes::Bytes;
 use hyper::http::HeaderName;
 use hyper::http::HeaderValue;
 use hyper::http::header;
 use serde::Deserialize;
-use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
-use uuid::Uuid;
 
-use super::command;
 use super::http::Client;
 use super::http::Connection;
 use super::http::now;
 use super::partial::Partial;
 use super::question::AgentInput;
-use super::question::Line;
+use super::request::Progress;
+use super::request::RequestBody;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::Attachments;
 use super::runner::IDEMPOTENCY_KEY;
 use super::state::{ProposedTransaction, SentState};
-use super::window;
 use crate::config::agents::WebhookConfig;
 use crate::config::secret::Secret;
 use crate::parse::fields::optional_data;
@@ -46,6 +43,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 10;
 const SIGNATURE: HeaderName = HeaderName::from_static("accord-signature");
 /// The attempt number, starting at 1.
 const ATTEMPT: HeaderName = HeaderName::from_static("accord-attempt");
+const LEASE: HeaderName = HeaderName::from_static("accord-lease");
 /// The headers of the Standard Webhooks specification.
 const WEBHOOK_ID: HeaderName = HeaderName::from_static("webhook-id");
 const WEBHOOK_TIMESTAMP: HeaderName = HeaderName::from_static("webhook-timestamp");
@@ -55,46 +53,6 @@ const WEBHOOK_SIGNATURE: HeaderName = HeaderName::from_static("webhook-signature
 pub struct Webhook {
     config: WebhookConfig,
     secret: Secret,
-}
-
-/// The request body.
-#[derive(Debug, Serialize)]
-struct Request<'a> {
-    /// The job id. It is the same in all attempts. Without a state, it is also the `Idempotency-Key`.
-    job: Uuid,
-    /// Always 1, kept for services that read it. The `Accord-Attempt` header has the real number.
-    attempt: u32,
-    agent: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    server: Option<Uuid>,
-    channel: Uuid,
-    /// The text after the agent's name in the command, or all of it if an edit removed the name.
-    text: &'a str,
-    command: WireMessage<'a>,
-    /// The conversation, oldest first.
-    history: Vec<WireMessage<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    state: Option<&'a RawValue>,
-}
-
-/// A message in the format of the REST API.
-#[derive(Debug, Serialize)]
-struct WireMessage<'a> {
-    id: Uuid,
-    timestamp: u64,
-    username: &'a str,
-    message: &'a str,
-    seq: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reply_to: Option<Uuid>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    agent: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    data: Option<&'a RawValue>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    thread: Option<u64>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    shortened: bool,
 }
 
 /// The body of a JSON response.
@@ -141,29 +99,31 @@ impl Webhook {
         Webhook { config, secret }
     }
 
-    /// Returns the maximum number of earlier messages in a request.
-    pub fn history_max(&self) -> usize {
-        self.config.context.messages_max
-    }
-
-    pub fn has_state(&self) -> bool {
-        self.config.has_state
-    }
-
     /// Makes one attempt. The reply has a transaction only if the request has a state.
     pub async fn call(
         &self,
         client: &Client,
         link: Option<Connection>,
-        question: &AgentInput,
+        (question, progress): (&AgentInput, &Progress),
         state: Option<SentState>,
+        lease: Option<Lease>,
         partial: &Partial,
     ) -> Result<Attachments, Failure> {
-        let body = request(&self.config, question, state.as_ref().map(|it| &*it.json));
-        let (id, state_at, mut memory) = match state {
+        let body = RequestBody {
+            question,
+            limits: self.config.context,
+            state: state.as_ref().map(|it| &*it.json),
+            progress,
+            claimed: None,
+        };
+        let body = body.encode();
+        let (mut id, state_at, mut memory) = match state {
             Some(state) => (state.key, Some(state.pos), Some(state.memory)),
             None => (question.job.to_string(), None, None),
         };
+        if progress.waits > 0 {
+            id += &format!("-w{}", progress.waits);
+        }
         if let Some(memory) = &mut memory {
             memory.force_resize(body.len());
         }
@@ -172,7 +132,7 @@ impl Webhook {
         let secret = self.secret.expose();
         let visible = |text: String| HeaderValue::try_from(text).expect("it is visible ASCII");
         let standard = signature::standard(secret, &id, unix_s, &body);
-        let headers = vec![
+        let mut headers = vec![
             (IDEMPOTENCY_KEY, visible(id.clone())),
             (ATTEMPT, question.attempt.into()),
             (SIGNATURE, visible(signature::header(secret, unix_s, &body))),
@@ -184,9 +144,20 @@ impl Webhook {
                 HeaderValue::from_static("application/json, text/plain, text/event-stream"),
             ),
         ];
+        headers.extend(lease.map(|lease| {
+            let mut value = visible(lease.expose());
+            value.set_sensitive(true);
+            (LEASE, value)
+        }));
         let (endpoint, timeouts) = (&self.config.endpoint, &self.config.timeouts);
         let mut response = client.post(link, endpoint, timeouts, headers, body).await?;
         drop(memory);
+        if response.status == 202 && lease.is_some() && response.is_empty().await? {
+            return Ok(Attachments {
+                is_accepted: true,
+                ..Attachments::default()
+            });
+        }
         if let MediaType::Streamed(format) = MediaType::of(&response.media_type())? {
             let mut reader = Reader::new(format);
             while let Some(chunk) = response.chunk().await? {
@@ -209,45 +180,11 @@ impl Webhook {
             None => None,
         };
         partial.push(&text);
-        Ok(Attachments { data, transaction })
-    }
-}
-
-fn request(config: &WebhookConfig, question: &AgentInput, state: Option<&RawValue>) -> Bytes {
-    let body = question.command.body.as_str();
-    let all: Vec<&Line> = question.history.iter().collect();
-    let history = window::fitting(&all, question.command.tokens(), &config.context);
-    let request = Request {
-        job: question.job,
-        attempt: 1,
-        agent: &question.agent,
-        server: question.server,
-        channel: question.channel,
-        text: command::parse_command(body).map_or(body, |command| command.rest),
-        command: to_wire(&question.command),
-        history: history.iter().map(to_wire).collect(),
-        state,
-    };
-    serde_json::to_vec(&request)
-        .expect("strings and numbers serialize to JSON")
-        .into()
-}
-
-fn to_wire(line: &Line) -> WireMessage<'_> {
-    WireMessage {
-        id: line.id,
-        timestamp: line.timestamp_ms,
-        username: &line.username,
-        message: &line.body,
-        seq: line.seq,
-        reply_to: line.reply_to,
-        agent: line.agent.as_deref(),
-        data: line
-            .data
-            .as_deref()
-            .and_then(|data| serde_json::from_str(data).ok()),
-        thread: line.thread,
-        shortened: line.is_shortened,
+        Ok(Attachments {
+            data,
+            transaction,
+            is_accepted: false,
+        })
     }
 }
 
@@ -286,18 +223,10 @@ fn transaction(body: &[u8]) -> Result<Option<Transaction>, Failure> {
             "the \"state\" in the response is invalid",
         )
     };
-    let Some(WithUnused(fields, unused)) = object::<StateReply>(body).map_err(invalid)?.state
-    else {
-        return Ok(None);
-    };
-    unused.require_neutral().map_err(invalid)?;
-    let request = fields.parse().map_err(invalid)?;
-    match request.message {
-        Some(_) => Err(invalid(
-            "Its message is the reply, so it cannot have another.".to_owned(),
-        )),
-        None => Ok(Some(request.transaction).filter(|it| !it.is_empty())),
-    }
+    let state = object::<StateReply>(body).map_err(invalid)?.state;
+    state
+        .map_or(Ok(None), TransactionFields::parse_in_reply)
+        .map_err(invalid)
 }
 
 #[cfg(test)]
@@ -310,6 +239,22 @@ mod tests {
     use crate::config::endpoint::Endpoint;
     use crate::config::secret::SecretSource;
     use std::time::Duration;
+
+    fn request(
+        config: &WebhookConfig,
+        question: &AgentInput,
+        state: Option<&RawValue>,
+    ) -> bytes::Bytes {
+        let (limits, progress, claimed) = (config.context, &Progress::default(), None);
+        RequestBody {
+            question,
+            limits,
+            state,
+            progress,
+            claimed,
+        }
+        .encode()
+    }
 
     #[test]
     fn golden() {

@@ -138,7 +138,11 @@ pub async fn direct_users(app: &App, listed: &Listed) -> Result<Option<DirectUse
         return Ok(None);
     }
     let users = members::direct_users(app, &listed.channel).await?;
-    Ok(Some(DirectUsers::new(users, &app.hub.names)))
+    Ok(Some(DirectUsers::new(
+        users,
+        crate::agents::defined::party_of(&listed.channel),
+        &app.hub.names,
+    )))
 }
 
 /// Looks up the channels of memberships. Until its head is read, a channel has no unread messages.

@@ -1,0 +1,207 @@
+//! The writes of an attempt that has a lease: its streamed reply, and its end.
+
+use std::time::Duration;
+
+use accord_raft::ActError;
+use accord_raft::AttemptResult;
+use accord_raft::ExecuteError;
+use accord_raft::HeldJob;
+use accord_raft::JobAction;
+use accord_raft::JobError;
+use accord_raft::Node;
+use accord_raft::machine::channel::ActRejection;
+use accord_raft::machine::channel::JobRejection;
+use accord_raft::machine::channel::Usage;
+use tokio::sync::Notify;
+
+use super::WriteKind;
+use super::retry_write;
+use crate::agents::partial::Partial;
+use crate::agents::retry::Failure;
+use crate::agents::retry::FailureKind;
+use crate::agents::state::ProposedTransaction;
+use crate::agents::state::failure_of;
+
+/// The minimum interval between the appends of a reply. Each is a commit, and readers find this rate smooth.
+const APPEND_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An agent's complete answer.
+pub(super) struct Answer {
+    pub(super) text: String,
+    pub(super) data: Option<String>,
+    pub(super) transaction: Option<ProposedTransaction>,
+    pub(super) usage: Option<Usage>,
+}
+
+/// The reason why an attempt did not end its job with a reply.
+pub(super) enum Unfinished {
+    /// The executor must settle this failure.
+    Failed(Failure),
+    /// The attempt can write nothing more.
+    Lost(JobError),
+}
+
+pub(super) struct Writer<'a> {
+    node: &'a Node,
+    held: &'a HeldJob,
+    append_bytes_max: usize,
+    appends: u64,
+    /// The number of the answer's bytes that are appended.
+    bytes: usize,
+}
+
+impl<'a> Writer<'a> {
+    pub(super) fn new(node: &'a Node, held: &'a HeldJob, message_bytes_max: usize) -> Writer<'a> {
+        Writer {
+            node,
+            held,
+            // Every character must fit.
+            append_bytes_max: message_bytes_max.max(4),
+            appends: 0,
+            bytes: 0,
+        }
+    }
+
+    pub(super) fn is_streamed(&self) -> bool {
+        self.held.detail.work.terms.is_streamed
+    }
+
+    /// Runs `asking`, and appends its output meanwhile. No append is in flight when this returns the agent's result.
+    pub(super) async fn stream<T>(
+        &mut self,
+        partial: &Partial,
+        asking: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Unfinished> {
+        let done = Notify::new();
+        let ask = async {
+            let result = asking.await;
+            done.notify_one();
+            Ok(result)
+        };
+        let write = async {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = done.notified() => return Ok::<_, Unfinished>(()),
+                    () = partial.changed() => {}
+                }
+                let next = tokio::time::Instant::now() + APPEND_INTERVAL;
+                self.append(&partial.text_from(self.bytes)).await?;
+                if tokio::time::timeout_at(next, done.notified()).await.is_ok() {
+                    return Ok(());
+                }
+            }
+        };
+        let (result, ()) = tokio::try_join!(ask, write)?;
+        result.map_err(Unfinished::Failed)
+    }
+
+    /// Ends the job. An answer that arrived at once and fits one message is posted whole.
+    pub(super) async fn complete(&mut self, answer: &Answer) -> Result<(), Unfinished> {
+        let is_whole = self.bytes == 0 && answer.text.len() <= self.append_bytes_max;
+        if !is_whole {
+            self.append(&answer.text[self.bytes..]).await?;
+        }
+        let proposed = answer.transaction.as_ref();
+        let action = JobAction::Complete {
+            text: is_whole.then_some(answer.text.as_str()),
+            data: answer.data.as_deref(),
+            transaction: proposed.map(|it| &it.transaction),
+            usage: answer.usage,
+        };
+        match (self.act(action).await, proposed) {
+            (Err(ExecuteError::Rejected(ActRejection::State(rejection))), Some(proposed)) => Err(
+                Unfinished::Failed(failure_of(&rejection, proposed.state_at)),
+            ),
+            (result, _) => result.map_err(Unfinished::from),
+        }
+    }
+
+    /// Leaves the job to the service that has accepted it, by starting the lease's time.
+    pub(super) async fn hand_over(&self) -> Result<(), JobError> {
+        let held = HeldJob {
+            is_runner: false,
+            ..self.held.clone()
+        };
+        let heartbeat = || {
+            self.node.act(
+                &held,
+                JobAction::Heartbeat {
+                    checkpoint: None,
+                    revision: 0,
+                },
+            )
+        };
+        match retry_write(WriteKind::AttemptResult, heartbeat).await {
+            Err(ExecuteError::Write(error)) => Err(error.into()),
+            // The service may have finished already.
+            Ok(_) | Err(ExecuteError::Rejected(_)) => Ok(()),
+        }
+    }
+
+    pub(super) async fn settle(&self, settlement: &AttemptResult) -> Result<(), JobError> {
+        let action = match settlement {
+            AttemptResult::Reply(reply) => JobAction::Complete {
+                text: Some(reply.body.as_str()),
+                data: reply.data.as_deref(),
+                transaction: None,
+                usage: None,
+            },
+            AttemptResult::Retry { after, reason } => JobAction::Retry {
+                after: *after,
+                reason,
+            },
+            AttemptResult::Fail { body, reason } => JobAction::Fail {
+                notice: body.as_str(),
+                reason,
+            },
+        };
+        self.act(action).await.map_err(job_error)
+    }
+
+    async fn append(&mut self, mut rest: &str) -> Result<(), Unfinished> {
+        while !rest.is_empty() {
+            let fits = |end: &usize| rest.is_char_boundary(*end);
+            let end = (0..=rest.len().min(self.append_bytes_max)).rfind(fits);
+            let (text, later) = rest.split_at(end.unwrap_or(0));
+            let index = self.appends;
+            self.act(JobAction::Append { index, text }).await?;
+            (self.appends, self.bytes, rest) = (index + 1, self.bytes + text.len(), later);
+        }
+        Ok(())
+    }
+
+    async fn act(&self, action: JobAction<'_>) -> Result<(), ActError> {
+        let act = || Box::pin(self.node.act(self.held, action));
+        retry_write(WriteKind::AttemptResult, act).await.map(drop)
+    }
+}
+
+impl From<Failure> for Unfinished {
+    fn from(failure: Failure) -> Unfinished {
+        Unfinished::Failed(failure)
+    }
+}
+
+impl From<ActError> for Unfinished {
+    fn from(error: ActError) -> Unfinished {
+        match error {
+            ExecuteError::Write(_) | ExecuteError::Rejected(ActRejection::LeaseLost) => {
+                Unfinished::Lost(job_error(error))
+            }
+            ExecuteError::Rejected(ActRejection::TooLarge) => {
+                Failure::new(FailureKind::TooLarge, "the answer is too long").into()
+            }
+            ExecuteError::Rejected(rejection) => {
+                Failure::new(FailureKind::Garbage, rejection.to_string()).into()
+            }
+        }
+    }
+}
+
+fn job_error(error: ActError) -> JobError {
+    match error {
+        ExecuteError::Write(error) => error.into(),
+        ExecuteError::Rejected(_) => ExecuteError::Rejected(JobRejection::Superseded),
+    }
+}

@@ -1,0 +1,65 @@
+//! Decides whether a due job must end without a call of its agent.
+
+use accord_raft::Channel;
+use accord_raft::Job;
+use accord_raft::JobState;
+use accord_raft::Node;
+
+use super::reach::give_up;
+use crate::agents::Defined;
+use crate::agents::retry::Failure;
+use crate::agents::retry::FailureKind;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Run,
+    /// A ban has missed the job, for example while its channel had no majority.
+    Cancel,
+    Fail(Failure),
+}
+
+pub(super) fn of(
+    node: &Node,
+    channel: &Channel,
+    job: &Job,
+    agent: Option<&Defined<'_>>,
+) -> Verdict {
+    let work = job.work.as_deref();
+    let is_banned = |name| node.is_banned(name, channel) == Ok(true);
+    if is_banned(job.agent.as_str())
+        || work.is_some_and(|it| it.waits > 0) && is_banned(&job.username)
+    {
+        return Verdict::Cancel;
+    }
+    if work.is_some_and(|work| work.is_orphan) {
+        return Verdict::Fail(Failure::new(
+            FailureKind::Changed,
+            "the command was deleted",
+        ));
+    }
+    let is_leased = matches!(job.state, JobState::Leased { .. });
+    if job.next_attempt() > job.attempts_max {
+        return Verdict::Fail(match is_leased {
+            true => Failure::new(FailureKind::Timeout, "the lease expired"),
+            // Their nodes died mid-attempt, possibly because of this job.
+            false => Failure::internal("every attempt was interrupted"),
+        });
+    }
+    let Some(worker) = agent.filter(|agent| agent.topic().is_some()) else {
+        return Verdict::Run;
+    };
+    // A reply makes a paused job due at no particular time. The rows then keep only the time of its creation.
+    let has_input = matches!(job.state, JobState::Paused { until_ms: 0 });
+    let away_max = worker.config.kind.away_max();
+    let waited_ms = u128::from(node.now_ms().saturating_sub(job.due_ms));
+    match job.state {
+        JobState::Running { .. } => {
+            Verdict::Fail(Failure::internal("the agent has become a worker"))
+        }
+        _ if !has_input && !away_max.is_zero() && waited_ms >= away_max.as_millis() => {
+            let unclaimed = Failure::new(FailureKind::Connect, "no worker claimed the command");
+            Verdict::Fail(give_up(unclaimed, away_max))
+        }
+        _ => Verdict::Run,
+    }
+}

@@ -1,0 +1,286 @@
+//! `…/agents/{name}/claim`, and the actions under `…/jobs/{job}/` (docs/workers.md).
+
+use std::sync::Arc;
+
+use accord_raft::AgentText;
+use accord_raft::HeldJob;
+use accord_raft::JobAction;
+use accord_raft::Lease;
+use accord_raft::machine::channel::Outcome;
+use accord_raft::machine::channel::Usage;
+use accord_raft::machine::channel::WAIT_MS_MAX;
+use axum::Extension;
+use axum::extract::FromRequestParts;
+use axum::extract::State;
+use axum::http::HeaderValue;
+use axum::http::StatusCode;
+use axum::http::header;
+use axum::http::request::Parts;
+use axum::response::IntoResponse as _;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+use uuid::Uuid;
+
+use super::extract;
+use super::extract::Json;
+use super::extract::OptionalJson;
+use super::json_of;
+use crate::access::Caller;
+use crate::access::rights::Scope;
+use crate::ops;
+use crate::ops::app::App;
+use crate::parse::fields::optional_data;
+use crate::parse::fields::present;
+use crate::parse::transaction::TransactionFields;
+use crate::parse::unused::WithUnused;
+use crate::protocol::path::AgentInPath;
+use crate::protocol::path::JobIds;
+use crate::protocol::problem::Problem;
+
+#[derive(Debug, Default, Deserialize)]
+pub struct Claim {
+    wait_ms: Option<u64>,
+    lease_ms: Option<u64>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct Heartbeat {
+    #[serde(default, deserialize_with = "present")]
+    checkpoint: Option<Box<RawValue>>,
+    revision: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Append {
+    index: u64,
+    text: String,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Wait {
+    #[serde(default, deserialize_with = "present")]
+    checkpoint: Option<Box<RawValue>>,
+    until: Option<u64>,
+    message: Option<String>,
+    data: Option<Box<RawValue>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct Complete {
+    message: Option<String>,
+    data: Option<Box<RawValue>>,
+    state: Option<WithUnused<TransactionFields>>,
+    usage: Option<UsageFields>,
+}
+
+/// The aliases are the names that OpenAI's API and the AI SDK use.
+#[derive(Debug, Deserialize)]
+struct UsageFields {
+    #[serde(alias = "prompt_tokens", alias = "inputTokens")]
+    input_tokens: Option<u64>,
+    #[serde(alias = "completion_tokens", alias = "outputTokens")]
+    output_tokens: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Fail {
+    error: String,
+    retry: Option<bool>,
+}
+
+/// The job in the path, and the header `Accord-Lease`.
+pub struct Holder {
+    caller: Caller,
+    ids: JobIds,
+    lease: Option<Lease>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Holder {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        let caller = parts.extensions.get::<Caller>().cloned();
+        Ok(Holder {
+            caller: caller.expect("the guard adds the caller"),
+            ids: JobIds::from_request_parts(parts, state).await?,
+            lease: extract::single(&parts.headers, "Accord-Lease")?.and_then(Lease::parse),
+        })
+    }
+}
+
+impl Holder {
+    async fn job(self, app: &App) -> Result<HeldJob, Problem> {
+        let missing = || {
+            Problem::bad_request(
+                "The header Accord-Lease must hold the lease that came with the job.",
+            )
+        };
+        let lease = self.lease.ok_or_else(missing)?;
+        Box::pin(ops::work::held_job(app, &self.caller, self.ids, lease)).await
+    }
+
+    async fn act(self, app: &App, action: JobAction<'_>) -> Result<Response, Problem> {
+        let held = self.job(app).await?;
+        ops::work::act(app, &held, action).await.map(respond)
+    }
+}
+
+pub async fn claim(
+    State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
+    Extension(scope): Extension<Scope>,
+    AgentInPath(name): AgentInPath,
+    OptionalJson(claim): OptionalJson<Claim>,
+) -> Result<Response, Problem> {
+    let wait_ms = claim.wait_ms.unwrap_or(0);
+    let claimed = ops::work::claim(&app, &caller, (scope, &name), wait_ms, claim.lease_ms);
+    let Some((body, memory)) = Box::pin(claimed).await? else {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    };
+    // The lease has begun, so the response cannot be refused. It only counts against its server's share.
+    let mut memory = memory.unwrap_or_else(|| app.node.responses().permit(caller.share(scope)));
+    memory.force_resize(body.len());
+    let body = bytes::Bytes::from_owner(Counted {
+        body,
+        _memory: memory,
+    });
+    let headers = [
+        (
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/json"),
+        ),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ];
+    Ok((headers, body).into_response())
+}
+
+/// A response body that holds its memory until it is sent.
+struct Counted {
+    body: bytes::Bytes,
+    _memory: accord_raft::Permit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+pub async fn heartbeat(
+    State(app): State<Arc<App>>,
+    holder: Holder,
+    OptionalJson(body): OptionalJson<Heartbeat>,
+) -> Result<Response, Problem> {
+    let checkpoint = body.checkpoint.as_deref().map(RawValue::get);
+    let revision = body.revision.unwrap_or(0);
+    holder
+        .act(
+            &app,
+            JobAction::Heartbeat {
+                checkpoint,
+                revision,
+            },
+        )
+        .await
+}
+
+pub async fn append(
+    State(app): State<Arc<App>>,
+    holder: Holder,
+    Json(Append { index, text }): Json<Append>,
+) -> Result<Response, Problem> {
+    holder
+        .act(&app, JobAction::Append { index, text: &text })
+        .await
+}
+
+pub async fn wait(
+    State(app): State<Arc<App>>,
+    holder: Holder,
+    Json(body): Json<Wait>,
+) -> Result<Response, Problem> {
+    let data = optional_data(body.data.as_deref())?;
+    let text = body.message.as_deref();
+    let question = (text.is_some() || data.is_some()).then_some(AgentText {
+        text: text.unwrap_or_default(),
+        data: data.as_deref(),
+    });
+    if question.is_none() && body.until.is_none() {
+        return Err(Problem::bad_request(
+            "A wait needs the field \"until\" or \"message\".",
+        ));
+    }
+    if question.is_some_and(|it| it.text.trim().is_empty() && it.data.is_none()) {
+        return Err(Problem::bad_request(
+            "The field \"message\" must not be blank.",
+        ));
+    }
+    // The minute allows for the worker's clock.
+    if body
+        .until
+        .is_some_and(|until| until > app.node.now_ms() + WAIT_MS_MAX + 60_000)
+    {
+        return Err(Problem::bad_request(
+            "The field \"until\" must be a time in Unix milliseconds, at most 30 days ahead.",
+        ));
+    }
+    let action = JobAction::Wait {
+        checkpoint: body.checkpoint.as_deref().map(RawValue::get),
+        until_ms: body.until,
+        question,
+    };
+    holder.act(&app, action).await
+}
+
+pub async fn complete(
+    State(app): State<Arc<App>>,
+    holder: Holder,
+    OptionalJson(body): OptionalJson<Complete>,
+) -> Result<Response, Problem> {
+    let data = optional_data(body.data.as_deref())?;
+    let transaction = body
+        .state
+        .map(TransactionFields::parse_in_reply)
+        .transpose();
+    let transaction = transaction.map_err(Problem::bad_request)?.flatten();
+    let action = JobAction::Complete {
+        text: body.message.as_deref(),
+        data: data.as_deref(),
+        transaction: transaction.as_ref(),
+        usage: body.usage.map(|usage| Usage {
+            input_tokens: usage.input_tokens.unwrap_or(0),
+            output_tokens: usage.output_tokens.unwrap_or(0),
+        }),
+    };
+    holder.act(&app, action).await
+}
+
+pub async fn fail(
+    State(app): State<Arc<App>>,
+    holder: Holder,
+    Json(body): Json<Fail>,
+) -> Result<Response, Problem> {
+    let held = holder.job(&app).await?;
+    let failed = ops::work::fail(&app, &held, body.error, body.retry.unwrap_or(true));
+    failed.await.map(respond)
+}
+
+fn respond(outcome: Outcome) -> Response {
+    json_of(&match outcome {
+        Outcome::Held { expires_ms, .. } => json!({"expires_at": expires_ms}),
+        Outcome::Waiting {
+            until_ms,
+            question: None,
+        } => json!({"until": until_ms}),
+        Outcome::Waiting {
+            until_ms,
+            question: Some(question),
+        } => {
+            json!({"until": until_ms, "question": {"id": Uuid::from_bytes(question.id), "seq": question.seq}})
+        }
+        Outcome::Retrying { until_ms } => json!({"next_attempt_at": until_ms}),
+        Outcome::Ended { reply } => json!({"reply_seq": reply}),
+    })
+}

@@ -1,0 +1,296 @@
+//! Claims jobs for workers, and performs the actions of a lease's holder.
+
+use std::time::Duration;
+
+use accord_raft::ActError;
+use accord_raft::ExecuteError;
+use accord_raft::HeldJob;
+use accord_raft::JobAction;
+use accord_raft::Lease;
+use accord_raft::WriteError;
+use accord_raft::machine::channel;
+use accord_raft::machine::channel::ActRejection;
+use accord_raft::machine::channel::ChangeRejection;
+use accord_raft::machine::channel::Outcome;
+use axum::http::StatusCode;
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::app::App;
+use super::app::Phase;
+use crate::access::Caller;
+use crate::access::rates::LimitedAction;
+use crate::access::rights::Scope;
+use crate::agents::Failure;
+use crate::agents::FailureKind;
+use crate::agents::claim;
+use crate::agents::claim::Assignment;
+use crate::agents::claim::Worker;
+use crate::agents::delta::Delta;
+use crate::agents::delta::Ended;
+use crate::agents::partial::Partial;
+use crate::config::agents::LEASE_MS;
+use crate::config::rights::Right;
+use crate::protocol::path::JobIds;
+use crate::protocol::problem::Kind;
+use crate::protocol::problem::Problem;
+use crate::protocol::problem::RetryAdvice;
+
+const LEASE_LOST: Kind = Kind::new(
+    "lease-lost",
+    StatusCode::CONFLICT,
+    "The lease is no longer current",
+);
+/// The longest wait of a claim. Proxies close requests that are silent for much longer.
+const WAIT_MS_MAX: u64 = 60_000;
+
+/// Waits for a job of an agent, and claims it. Returns `None` if none is ready in time.
+pub async fn claim(
+    app: &App,
+    caller: &Caller,
+    (scope, name): (Scope, &str),
+    wait_ms: u64,
+    lease_ms: Option<u64>,
+) -> Result<Option<Assignment>, Problem> {
+    if wait_ms > WAIT_MS_MAX {
+        return Err(Problem::bad_request(format!(
+            "The field \"wait_ms\" must be at most {WAIT_MS_MAX}."
+        )));
+    }
+    if lease_ms.is_some_and(|it| !LEASE_MS.contains(&it)) {
+        let (least, most) = LEASE_MS.into_inner();
+        return Err(Problem::bad_request(format!(
+            "The field \"lease_ms\" must be between {least} and {most}."
+        )));
+    }
+    super::agents::require_level(app).await?;
+    let deadline = Instant::now() + Duration::from_millis(wait_ms).max(claim::CLAIM_WAIT_MIN);
+    let not_a_worker =
+        || Problem::bad_request("This agent is not a worker, so its jobs cannot be claimed.");
+    let topic = super::agents::find(app, scope, name).await?.topic();
+    let (topic, mut phase) = (topic.ok_or_else(not_a_worker)?, app.phase.clone());
+    loop {
+        let ticket = tokio::select! {
+            biased;
+            _ = phase.wait_for(|phase| *phase != Phase::Running) => return Err(Problem::stopping()),
+            ticket = app.node.next_job(topic, deadline) => ticket,
+        };
+        let Some(ticket) = ticket else {
+            return Ok(None);
+        };
+        // The right and the definition may have changed during the wait.
+        if caller.name().is_some() {
+            caller.check(&app.access, Right::Work, scope)?;
+        }
+        let agent = super::agents::find(app, scope, name).await?;
+        agent.topic().ok_or_else(not_a_worker)?;
+        let worker = Worker {
+            lease_ms,
+            may_impersonate: caller.may_impersonate(&app.access, ticket.channel.object().scope()),
+        };
+        let bytes_max = app.limits.message_bytes_max;
+        let assigning = app
+            .agents
+            .assign(&app.node, &agent, &ticket, worker, bytes_max);
+        if let Some(assignment) = Box::pin(assigning).await {
+            return Ok(Some(assignment));
+        }
+    }
+}
+
+/// Finds the job of a lease. The caller has no other credential, so it cannot learn whether the channel exists.
+pub async fn held_job(
+    app: &App,
+    caller: &Caller,
+    ids: JobIds,
+    lease: Lease,
+) -> Result<HeldJob, Problem> {
+    super::agents::require_level(app).await?;
+    let found = match app.node.channel(ids.server, ids.channel).await {
+        Ok(channel) => app.node.held_job(&channel, ids.job, lease).await,
+        Err(accord_raft::ReadError::NotFound) => Err(WriteError::Deleted.into()),
+        Err(_) => Err(WriteError::NoLeader.into()),
+    };
+    let held = found.map_err(problem_of);
+    if held.is_err() {
+        caller.count(&app.access, LimitedAction::Request)?;
+    }
+    let held = held?;
+    if claim::is_silenced(&app.node, &held) {
+        let _ = app.node.cancel_job(&held.channel, ids.job).await;
+        return Err(lease_lost());
+    }
+    Ok(held)
+}
+
+pub async fn act(app: &App, held: &HeldJob, action: JobAction<'_>) -> Result<Outcome, Problem> {
+    check_sizes(app, held, action).await?;
+    let outcome = match (Box::pin(app.node.act(held, action)).await, action) {
+        (
+            Err(ExecuteError::Rejected(ActRejection::State(rejection))),
+            JobAction::Complete {
+                transaction: Some(transaction),
+                ..
+            },
+        ) => return Err(super::state::problem_of(transaction, rejection)),
+        (result, _) => result.map_err(problem_of)?,
+    };
+    match (outcome, action) {
+        (
+            Outcome::Held {
+                draft_offset: Some(offset),
+                ..
+            },
+            JobAction::Append { text, .. },
+        ) => broadcast(app, held, offset, text),
+        (Outcome::Ended { .. }, _) => end_deltas(app, held, Ended::Done),
+        _ => {}
+    }
+    if let (Outcome::Ended { .. }, Some(counters)) =
+        (outcome, app.agents.counters(&held.detail.agent))
+    {
+        counters.replies.one();
+    }
+    Ok(outcome)
+}
+
+pub async fn fail(
+    app: &App,
+    held: &HeldJob,
+    error: String,
+    retries: bool,
+) -> Result<Outcome, Problem> {
+    let failure = Failure {
+        reason: Some(error),
+        is_transient: retries,
+        ..Failure::new(FailureKind::Internal, "the agent reported an error")
+    };
+    let failing = app.agents.fail(&app.node, held, &failure);
+    let outcome = Box::pin(failing).await.map_err(problem_of)?;
+    let is_over = matches!(outcome, Outcome::Ended { .. });
+    end_deltas(app, held, if is_over { Ended::Done } else { Ended::Retry });
+    if let Some(counters) = app.agents.counters(&held.detail.agent).filter(|_| is_over) {
+        counters.given_up.one();
+    }
+    Ok(outcome)
+}
+
+async fn check_sizes(app: &App, held: &HeldJob, action: JobAction<'_>) -> Result<(), Problem> {
+    let bytes = |text: Option<&str>| text.map_or(0, str::len);
+    let (checkpoint, message_bytes) = match action {
+        JobAction::Heartbeat { checkpoint, .. } => (checkpoint, 0),
+        JobAction::Append { text, .. } => (None, text.len()),
+        JobAction::Wait {
+            checkpoint,
+            question,
+            ..
+        } => (
+            checkpoint,
+            question.map_or(0, |it| it.text.len() + bytes(it.data)),
+        ),
+        JobAction::Complete {
+            text: None,
+            data: Some(data),
+            ..
+        } if !held.detail.work.terms.is_streamed => {
+            let draft = app.node.draft(held).await;
+            (
+                None,
+                draft.map_err(|it| problem_of(it.into()))?.len() + data.len(),
+            )
+        }
+        JobAction::Complete { text, data, .. } => (None, bytes(text) + bytes(data)),
+        JobAction::Retry { .. } | JobAction::Fail { .. } => (None, 0),
+    };
+    let limits = [
+        (
+            "A checkpoint",
+            bytes(checkpoint),
+            channel::CHECKPOINT_BYTES_MAX,
+        ),
+        (
+            "An append, or a message with its data,",
+            message_bytes,
+            app.limits.message_bytes_max,
+        ),
+    ];
+    match limits.into_iter().find(|(_, bytes, limit)| bytes > limit) {
+        Some((what, bytes, limit)) => Err(Problem::new(
+            Kind::TOO_LARGE,
+            format!(
+                "{what} must have at most {limit} bytes, but this one has {bytes}; nothing was written."
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Shows an append to a draft to the channel's readers.
+fn broadcast(app: &App, held: &HeldJob, offset: u64, text: &str) {
+    let (job, pieces) = (&held.detail, Partial::new(usize::MAX));
+    pieces.push(text);
+    while let Some(mut piece) = pieces.take() {
+        piece.offset += offset;
+        let delta = Delta::of(Uuid::from_bytes(job.id), &job.agent, job.attempt, piece);
+        app.node.broadcast(&held.channel, delta.frame());
+    }
+}
+
+fn end_deltas(app: &App, held: &HeldJob, ended: Ended) {
+    let job = &held.detail;
+    if job.work.has_draft() {
+        let delta = Delta::end(Uuid::from_bytes(job.id), &job.agent, job.attempt, 0, ended);
+        app.node.broadcast(&held.channel, delta.frame());
+    }
+}
+
+fn problem_of(error: ActError) -> Problem {
+    match error {
+        ExecuteError::Write(WriteError::Deleted) => lease_lost(),
+        error => Problem::of_execute(error, RetryAdvice::Idempotent),
+    }
+}
+
+fn lease_lost() -> Problem {
+    Problem::new(
+        LEASE_LOST,
+        "The lease has expired or was replaced, or the job has ended; nothing was written.",
+    )
+}
+
+impl From<ActRejection> for Problem {
+    fn from(rejection: ActRejection) -> Problem {
+        let too_many = |detail: String| Problem::new(super::post::TOO_MANY_JOBS, detail);
+        match rejection {
+            ActRejection::LeaseLost => lease_lost(),
+            ActRejection::Skipped { expected } => ChangeRejection::Skipped { expected }.into(),
+            ActRejection::IndexReused => ChangeRejection::IndexReused.into(),
+            ActRejection::Overloaded => ChangeRejection::Overloaded.into(),
+            ActRejection::TooLarge => Problem::new(
+                Kind::TOO_LARGE,
+                format!(
+                    "An answer holds {} bytes if the agent has reply = \"stream\", and otherwise one message in {} \
+                     appends; nothing was written.",
+                    channel::STREAM_BYTES_MAX,
+                    channel::DRAFT_APPENDS_MAX
+                ),
+            ),
+            ActRejection::Empty => Problem::bad_request(
+                "The reply would be empty. Append text first, or give \"message\" or \"data\".",
+            ),
+            ActRejection::TooManyWaiting => too_many(format!(
+                "A channel has at most {} waiting jobs; nothing was written.",
+                channel::JOBS_PAUSED_MAX
+            )),
+            ActRejection::TooManyWaits => too_many(format!(
+                "A job can wait {} times; nothing was written.",
+                channel::WAITS_MAX
+            )),
+            ActRejection::NoStateAccess | ActRejection::State(_) => Problem::new(
+                Kind::FORBIDDEN,
+                "This job cannot write the state: a webhook needs state = true, and a direct conversation must have \
+                 been opened with the agent.",
+            ),
+        }
+    }
+}
