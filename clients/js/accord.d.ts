@@ -282,6 +282,7 @@ type Change = {
     message: string;
     data?: Data;
     edited_at: number;
+    streaming?: boolean;
 } | {
     type: "deleted";
     seq: number;
@@ -543,10 +544,16 @@ type Member = {
     allow?: string[];
     banned?: boolean;
 };
-type DirectFields = {
+type DirectUsers = {
     direct?: boolean;
     users?: readonly string[];
     display_names?: DisplayNames;
+};
+/**
+ * `agent` is the one that the conversation was opened with.
+ */
+type DirectFields = DirectUsers & {
+    agent?: string;
 };
 type MembershipFields = {
     id: string;
@@ -1435,4 +1442,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, ValuesChange };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, ValuesChange };

@@ -113,10 +113,17 @@ function lastReply(root) {
 function applyChange(old, change, username) {
   switch (change.type) {
     case "edited": {
-      // A replay skips the appends of an edited message, including the one that ended it.
+      // A replay skips the appends of an edited message, including the one that ended it. So only
+      // the frame tells whether the message still streams, as it does when an agent starts a new attempt.
       const { data, streaming, ...kept } = old;
       const { message, edited_at } = change;
-      return { ...kept, message, edited_at, ...(change.data && { data: change.data }) };
+      return {
+        ...kept,
+        message,
+        edited_at,
+        ...(change.data && { data: change.data }),
+        ...(change.streaming && { streaming: true }),
+      };
     }
     case "deleted": {
       const { data, reactions, edited_at, streaming, interrupted, ...kept } = old;

@@ -63,7 +63,7 @@
 
 /**
  * @typedef {{pos: string} & (
- *   | {type: "edited", seq: number, message: string, data?: Data, edited_at: number}
+ *   | {type: "edited", seq: number, message: string, data?: Data, edited_at: number, streaming?: boolean}
  *   | {type: "deleted", seq: number}
  *   | {type: "reaction", seq: number, key: string, username: string, on: boolean, count: number}
  *   | {type: "appended", seq: number, index: number, text: string, end?: boolean, interrupted?: boolean}
@@ -180,7 +180,8 @@
 
 /** @typedef {Readonly<Record<string, string>>} DisplayNames By user name, for the users who have one. */
 /** @typedef {{username: string, display_name?: string, allow?: string[], banned?: boolean}} Member */
-/** @typedef {{direct?: boolean, users?: readonly string[], display_names?: DisplayNames}} DirectFields */
+/** @typedef {{direct?: boolean, users?: readonly string[], display_names?: DisplayNames}} DirectUsers */
+/** @typedef {DirectUsers & {agent?: string}} DirectFields `agent` is the one that the conversation was opened with. */
 
 /**
  * @typedef {object} MembershipFields

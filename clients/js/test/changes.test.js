@@ -42,6 +42,18 @@ it("a message ignores the changes and replies that it includes, and 3.10 follows
   assert.deepEqual(changes, ["3.10"]);
 });
 
+it("an edit ends a stream, unless it restarts it", async (t) => {
+  const { join, receive } = await scripted(t);
+  const channel = await join({}, "0");
+  const form = () => [channel.state.messages[0].message, channel.state.messages[0].streaming];
+  await receive("message", { seq: 1, message: "first", streaming: true });
+  await receive("edited", { seq: 1, pos: "1.1", message: "", streaming: true });
+  await receive("appended", { seq: 1, pos: "1.2", text: "second" });
+  assert.deepEqual(form(), ["second", true]);
+  await receive("edited", { seq: 1, pos: "1.3", message: "third" });
+  assert.deepEqual(form(), ["third", undefined]);
+});
+
 it("an older page gets the changes that overtook it, and none twice", async (t) => {
   const { join, receive, answers, tick } = await scripted(t);
   const channel = await join({}, "4");
