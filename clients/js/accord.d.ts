@@ -1305,10 +1305,12 @@ declare class Accord extends Emitter<{
      * Returns the one direct conversation of the user and up to nine others, and creates it if necessary.
      * @param {string} server
      * @param {readonly string[]} users
-     * @param {Pick<RequestOptions, "signal">} [options]
+     * @param {Pick<RequestOptions, "signal"> & {agent?: string}} [options] `agent` takes part in the conversation.
      * @returns {Promise<ChannelInfo>}
      */
-    openDirect(server: string, users: readonly string[], options?: Pick<RequestOptions, "signal">): Promise<ChannelInfo>;
+    openDirect(server: string, users: readonly string[], options?: Pick<RequestOptions, "signal"> & {
+        agent?: string;
+    }): Promise<ChannelInfo>;
     /**
      * Lists a channel's members by user name.
      * @param {string} server

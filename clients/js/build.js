@@ -50,7 +50,7 @@ const bundle = await build({
   entryPoints: ["src/index.js"],
   bundle: true,
   minify: true,
-  lineLimit: 500,
+  lineLimit: 1_000,
   format: "esm",
   target: "es2022",
   write: false,

@@ -192,12 +192,16 @@ export class Accord extends Emitter {
    * Returns the one direct conversation of the user and up to nine others, and creates it if necessary.
    * @param {string} server
    * @param {readonly string[]} users
-   * @param {Pick<RequestOptions, "signal">} [options]
+   * @param {Pick<RequestOptions, "signal"> & {agent?: string}} [options] `agent` takes part in the conversation.
    * @returns {Promise<ChannelInfo>}
    */
   async openDirect(server, users, options) {
     checkUsers(users);
-    return this.#changeMembers(`${serverPath(server)}/direct`, { ...options, body: { users } });
+    const body = { users, agent: options?.agent };
+    const info = await this.#changeMembers(`${serverPath(server)}/direct`, { ...options, body });
+    // An earlier version ignores the agent.
+    if (body.agent && !info.agent) throw unsupported();
+    return info;
   }
 
   /**
