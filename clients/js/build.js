@@ -29,7 +29,7 @@ function tidy(declarations) {
 }
 
 async function bundleTypes(input) {
-  const types = await rollup({ input, external: [/accord\.js$/, /^y/], plugins: [dts()] });
+  const types = await rollup({ input, external: [/accord\.js$/, /^y/, "ai"], plugins: [dts()] });
   return tidy((await types.generate({})).output[0].code);
 }
 
@@ -38,10 +38,12 @@ const folder = mkdtempSync(join(tmpdir(), "accord-types-"));
 try {
   declare("src", folder);
   output("accord.d.ts", await bundleTypes(join(folder, "index.d.ts")));
-  // The hooks and the provider are checked against accord.d.ts, as an application is.
+  // The other entry points are checked against accord.d.ts, as an application is.
   declare(".", folder);
+  declare("tsconfig.agents.json", folder);
   output("react.d.ts", tidy(readFileSync(join(folder, "react.d.ts"), "utf8")));
-  output("yjs.d.ts", await bundleTypes(join(folder, "yjs.d.ts")));
+  for (const file of ["agents.d.ts", "ai.d.ts", "worker.d.ts", "yjs.d.ts"])
+    output(file, await bundleTypes(join(folder, file)));
 } finally {
   rmSync(folder, { recursive: true });
 }

@@ -21,6 +21,8 @@ import {
   withDeadline,
 } from "./retry.js";
 
+/** @import { Settings } from "./connection.js" */
+/** @typedef {Pick<Settings, "nodes" | "tokens" | "reachability" | "timeoutMs" | "cookie">} Access */
 /** @typedef {Record<string, string | number | boolean | undefined>} Query */
 /** @typedef {(body: any) => unknown} Expected Whether a successful response has the shape that a node gives it. */
 
@@ -34,7 +36,7 @@ const LEADER_WAIT_MS = 5_000;
 const RETRY_AFTER_MS_MAX = 10_000;
 
 /**
- * @param {import("./connection.js").Settings} settings
+ * @param {Access} settings
  * @param {string} path
  * @param {import("./types.js").RequestOptions} options
  * @param {Expected} [isExpected]
@@ -61,7 +63,7 @@ export function withQuery(path, query) {
 
 /**
  * Names the user whose memberships a request concerns. A guest or a backend has no other way to do so.
- * @param {import("./connection.js").Settings} settings
+ * @param {Settings} settings
  * @param {string} path
  * @param {Query} [query]
  */
@@ -71,7 +73,7 @@ export function asUser({ username }, path, query) {
 
 /**
  * Reads one page of a list that concerns the user.
- * @param {import("./connection.js").Settings} settings
+ * @param {Settings} settings
  * @param {string} path
  * @param {import("./types.js").PageOptions} options
  * @returns {Promise<{items: any[], next?: string}>} `next` is the cursor of the following page.
@@ -90,7 +92,7 @@ export async function listPage(settings, path, { limit = LIST_MAX, cursor, signa
 
 /**
  * Like `request`, and returns the response's headers too.
- * @param {import("./connection.js").Settings} settings
+ * @param {Access} settings
  * @param {string} path
  * @param {import("./types.js").RequestOptions} options
  * @param {Expected} [isExpected]
@@ -113,7 +115,7 @@ export async function exchange(settings, path, options, isExpected = () => true)
 }
 
 /**
- * @param {import("./connection.js").Settings} settings
+ * @param {Access} settings
  * @param {{path: string, init: RequestInit & {headers: Headers}, isExpected: Expected}} call
  * @param {AbortSignal} signal
  * @param {(error: AccordError) => void} onFailure

@@ -1,0 +1,187 @@
+// Runs an agent's jobs: those that a worker claims, or the one in a webhook's request.
+
+import { AccordError } from "./accord.js";
+import { agentPath } from "./agents/path.js";
+import { Emitter } from "./src/emitter.js";
+import { checkArgument, checkIntegers } from "./src/error.js";
+import { abortable, backoffMs, isTransient, withDeadline } from "./src/retry.js";
+import { Cluster, pause } from "./worker/cluster.js";
+import { Run } from "./worker/run.js";
+
+export * from "./worker/job.js";
+
+/** @import { Options, RequestOptions } from "./accord.js" */
+/** @import { Handler, Job, JobEnd, JobRequest } from "./worker/job.js" */
+
+/**
+ * @typedef {object} ClaimOptions
+ * @property {string} agent
+ * @property {string} [server] The server that defines the agent. Leave it out for an agent in `cluster.toml`.
+ * @property {number} [concurrency] The most handlers that run at once. Default: 8.
+ * @property {number} [leaseMs] How long a job waits for a worker that has died. Default: the agent's, or 30,000.
+ */
+
+/** @typedef {ClaimOptions & Pick<Options, "token" | "shuffle" | "timeoutMs">} WorkerOptions */
+
+/**
+ * @typedef {object} WorkerEvents
+ * @property {JobEnd & {job: Job}} end A run of the handler has ended.
+ * @property {AccordError} warning A claim has failed, and will be retried.
+ */
+
+/** Below the idle timeout of common proxies. A frozen node delays a worker by this and the request's timeout. */
+const CLAIM_WAIT_MS = 20_000;
+const LEASE_MS_MIN = 100;
+const LEASE_MS_MAX = 3_600_000;
+/** The default `lease_ms` of a webhook. */
+const WEBHOOK_LEASE_MS = 300_000;
+/** Well below the delay at which timers overflow. */
+const GRACE_MS_MAX = 86_400_000;
+/** How long a stopping worker tries to return its interrupted jobs. */
+const RETURN_MS = 5_000;
+
+/**
+ * Claims the jobs of one agent, and runs a handler for each.
+ * @extends {Emitter<WorkerEvents>}
+ */
+export class Worker extends Emitter {
+  #cluster;
+  #stopping = new AbortController();
+  /** @type {Map<Run, Promise<unknown>>} The runs that hold a lease, and their ends. */
+  #runs = new Map();
+  /** Includes handlers that have not returned although their run has ended. */
+  #handlers = 0;
+  #onFreeSlot = () => {};
+  #claiming;
+
+  /**
+   * Starts at once.
+   * @param {string | readonly string[]} urls The nodes.
+   * @param {WorkerOptions} options
+   * @param {Handler} handler
+   */
+  constructor(urls, options, handler) {
+    super();
+    const { server, agent, concurrency = 8, leaseMs } = options;
+    checkIntegers({ concurrency }, 1);
+    checkIntegers({ leaseMs }, LEASE_MS_MIN, LEASE_MS_MAX);
+    checkHandler(handler);
+    this.#cluster = new Cluster(urls, options);
+    this.#claiming = this.#claim(`${agentPath(server, agent)}/claim`, { concurrency, leaseMs }, handler);
+    /**
+     * Resolves when the worker has stopped. Rejects if a claim is refused for good, such as for an unknown agent.
+     * @readonly
+     * @type {Promise<void>}
+     */
+    this.done = this.#claiming.finally(() => Promise.all(this.#runs.values()));
+  }
+
+  /**
+   * Any REST request, with the token, as `accord.request`.
+   * @template [T=any]
+   * @param {string} path
+   * @param {RequestOptions} [options]
+   * @returns {Promise<T>}
+   */
+  request(path, options = {}) {
+    return this.#cluster.request(path, options);
+  }
+
+  /**
+   * Stops claiming, and lets running jobs finish. After `graceMs`, their attempts fail, so another worker gets them.
+   * @param {{graceMs?: number}} [options] Default: 30,000.
+   */
+  async stop({ graceMs = 30_000 } = {}) {
+    checkIntegers({ graceMs }, 0, GRACE_MS_MAX);
+    const reason = new AccordError("The worker has stopped.", 0, "/problems/closed");
+    this.#stopping.abort(reason);
+    await this.#claiming.catch(() => {});
+    const ended = Promise.all(this.#runs.values());
+    const waitFor = (/** @type {number} */ ms) =>
+      withDeadline(ms, (signal) => abortable(ended, signal)).catch(() => {});
+    await waitFor(graceMs);
+    for (const run of this.#runs.keys()) run.abort(reason);
+    await waitFor(RETURN_MS);
+    for (const run of this.#runs.keys()) run.abandon(reason.message);
+    await ended;
+  }
+
+  /**
+   * @param {string} path
+   * @param {{concurrency: number, leaseMs?: number}} limits
+   * @param {Handler} handler
+   */
+  async #claim(path, { concurrency, leaseMs }, handler) {
+    const { signal } = this.#stopping;
+    const options = { body: { wait_ms: CLAIM_WAIT_MS, lease_ms: leaseMs }, waitMs: CLAIM_WAIT_MS, signal };
+    for (let failures = 0; !signal.aborted; ) {
+      try {
+        if (this.#handlers >= concurrency) await abortable(this.#freeSlot(), signal);
+        const claim = await this.#cluster.request(path, options, (body) => body === undefined || body?.lease);
+        failures = 0;
+        if (claim) this.#run(new Run(this.#cluster, claim, grantOf(claim)), handler);
+      } catch (error) {
+        if (signal.aborted) return;
+        if (!(error instanceof AccordError && isTransient(error))) throw error;
+        if (this.hasListener("warning")) this.emit("warning", error);
+        else if (failures === 0) console.error(`Accord cannot claim jobs, and retries. ${error.message}`);
+        await pause(backoffMs(failures++), signal).catch(() => {});
+      }
+    }
+  }
+
+  /** @returns {Promise<void>} */
+  #freeSlot() {
+    return new Promise((resolve) => {
+      this.#onFreeSlot = resolve;
+    });
+  }
+
+  /**
+   * @param {Run} run
+   * @param {Handler} handler
+   */
+  async #run(run, handler) {
+    this.#handlers++;
+    const ending = run.execute(handler);
+    this.#runs.set(run, ending);
+    const end = await ending;
+    this.#runs.delete(run);
+    if (this.hasListener("end")) this.emit("end", { ...end, job: run.job });
+    else if (end.outcome === "failed") console.error(`Accord job ${run.job.id} failed.`, end.error);
+    await run.handled;
+    this.#handlers--;
+    this.#onFreeSlot();
+  }
+}
+
+/**
+ * Runs a handler for a webhook's request. Verify the signature first, and respond 202 without awaiting the result.
+ * @param {string | readonly string[]} urls The nodes.
+ * @param {{body: JobRequest, headers: Headers | Record<string, string | string[] | undefined>}} request
+ * @param {Handler} handler
+ * @param {Pick<WorkerOptions, "leaseMs" | "shuffle" | "timeoutMs">} [options] `leaseMs` is the agent's `lease_ms`.
+ * @returns {Promise<JobEnd>} Never rejects.
+ */
+export function runJob(urls, { body, headers }, handler, options = {}) {
+  const { leaseMs = WEBHOOK_LEASE_MS } = options;
+  checkIntegers({ leaseMs }, LEASE_MS_MIN, LEASE_MS_MAX);
+  checkHandler(handler);
+  const fields = new Headers(/** @type {HeadersInit} */ (headers));
+  const secret = fields.get("Accord-Lease");
+  // The body's `attempt` is always 1.
+  const attempt = Number(fields.get("Accord-Attempt"));
+  checkArgument(secret && attempt >= 1, "The request lacks the header Accord-Lease or Accord-Attempt.");
+  checkArgument(body?.job, "body must be the request's parsed JSON.");
+  return new Run(new Cluster(urls, options), { ...body, attempt }, { secret, leaseMs }).execute(handler);
+}
+
+/** @param {{lease: string, lease_ms: number}} claim */
+function grantOf({ lease, lease_ms }) {
+  return { secret: lease, leaseMs: lease_ms };
+}
+
+/** @param {unknown} handler */
+function checkHandler(handler) {
+  checkArgument(typeof handler === "function", "The handler must be a function.");
+}

@@ -1,0 +1,71 @@
+// A worker's requests. They fail over as the client's do, and need no socket.
+
+import { AccordError } from "../accord.js";
+import { checkIntegers, errorOf, AccordError as SourceError } from "../src/error.js";
+import { Nodes } from "../src/nodes.js";
+import { Reachability } from "../src/reachability.js";
+import { request } from "../src/rest.js";
+import { abortable } from "../src/retry.js";
+import { Tokens } from "../src/tokens.js";
+
+/** @import { Options, RequestOptions } from "../accord.js" */
+
+const TIMEOUT_MS_MAX = 3_600_000;
+
+export class Cluster {
+  #settings;
+
+  /**
+   * @param {string | readonly string[]} urls
+   * @param {Pick<Options, "token" | "shuffle" | "timeoutMs">} options
+   */
+  constructor(urls, { token, shuffle = true, timeoutMs = 5_000 }) {
+    checkIntegers({ timeoutMs }, 1, TIMEOUT_MS_MAX);
+    const nodes = new Nodes(shuffle);
+    nodes.set(urls);
+    const tokens = new Tokens(typeof token === "function" ? () => callToken(token) : token);
+    this.#settings = { nodes, tokens, timeoutMs, reachability: new Reachability() };
+  }
+
+  /**
+   * @param {string} path
+   * @param {RequestOptions & {waitMs?: number, isAnonymous?: boolean}} options `waitMs` extends the timeout.
+   * @param {import("../src/rest.js").Expected} [isExpected]
+   */
+  async request(path, { waitMs = 0, isAnonymous, ...options }, isExpected) {
+    const { tokens, timeoutMs } = this.#settings;
+    const settings = {
+      ...this.#settings,
+      tokens: isAnonymous ? new Tokens(undefined) : tokens,
+      timeoutMs: timeoutMs + waitMs,
+    };
+    try {
+      return await request(settings, path, options, isExpected);
+    } catch (error) {
+      // accord.js is a bundle with its own copy of the class, and applications test against that one.
+      throw error instanceof SourceError ? Object.setPrototypeOf(error, AccordError.prototype) : error;
+    }
+  }
+}
+
+/**
+ * @param {number} ms
+ * @param {AbortSignal} signal Ends the pause with a rejection.
+ */
+export function pause(ms, signal) {
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  let timer;
+  const elapsed = new Promise((resolve) => {
+    timer = setTimeout(resolve, ms);
+  });
+  return abortable(elapsed, signal).finally(() => clearTimeout(timer));
+}
+
+/** @param {Extract<Options["token"], Function>} token */
+async function callToken(token) {
+  try {
+    return await token();
+  } catch (error) {
+    throw error instanceof AccordError ? errorOf(error) : error;
+  }
+}

@@ -1,0 +1,134 @@
+// What a handler sees of a job.
+
+import { checkArgument, checkIntegers, checkText, parseData } from "../src/error.js";
+
+/** @import { Data, Message, StateRead, Transaction } from "../accord.js" */
+
+/**
+ * @typedef {Pick<Message, "id" | "seq" | "timestamp" | "username" | "message">
+ *   & Pick<Message, "reply_to" | "agent" | "data" | "thread"> & {shortened?: boolean}} JobMessage
+ */
+
+/**
+ * @typedef {object} JobRequest The body of a claim's response, or of a webhook's request.
+ * @property {string} job
+ * @property {string} agent
+ * @property {string} server
+ * @property {string} channel
+ * @property {number} attempt
+ * @property {string} text
+ * @property {JobMessage} command
+ * @property {JobMessage[]} [history]
+ * @property {StateRead} [state]
+ * @property {unknown} [checkpoint]
+ * @property {JobMessage} [input]
+ */
+
+/**
+ * @typedef {object} JobResult
+ * @property {string} [message] Replaces the streamed text.
+ * @property {Data} [data]
+ * @property {Omit<Transaction, "message">} [state] Commits together with the reply.
+ * @property {{input_tokens: number, output_tokens: number}} [usage]
+ */
+
+/** @typedef {string | JobResult | undefined | void} HandlerResult A string is the result's `message`. */
+/** @typedef {(job: Job) => HandlerResult | Promise<HandlerResult>} Handler */
+
+/**
+ * @typedef {object} JobEnd
+ * @property {"completed" | "waiting" | "failed" | "lost"} outcome `lost` includes a cancelled job.
+ * @property {unknown} [error] Why the attempt failed, or the lease was lost.
+ */
+
+/**
+ * @typedef {object} JobHost The run behind a job.
+ * @property {AbortSignal} signal
+ * @property {(source: Iterable<string> | AsyncIterable<string>) => Promise<void>} stream
+ * @property {(name: string, action: () => unknown) => Promise<any>} step
+ * @property {(request: {until?: number, message?: string, data?: Data}) => Promise<any>} wait
+ */
+
+/** The longest wait that a node accepts. */
+const WAIT_MS_MAX = 30 * 86_400_000;
+
+/** Fails a job without a further attempt. */
+export class PermanentError extends Error {
+  name = "PermanentError";
+}
+
+/** Made by a `Worker`, or by `runJob`. */
+export class Job {
+  #host;
+
+  /**
+   * @param {JobRequest} request
+   * @param {JobHost} host
+   */
+  constructor(request, host) {
+    this.#host = host;
+    /** The id of the command's message. It is the same in every attempt. */
+    this.id = request.job;
+    this.agent = request.agent;
+    this.server = request.server;
+    this.channel = request.channel;
+    /** From 1. A wait does not change it. */
+    this.attempt = request.attempt;
+    /** The command's text, without the agent's name. */
+    this.text = request.text;
+    this.command = request.command;
+    /** The command's context, oldest first. */
+    this.history = request.history ?? [];
+    /** The channel's key-value state, if the agent has `state: true`. */
+    this.state = request.state;
+    /** Aborted when this run ends: the job waits or has ended, its lease is lost, or the worker stops. */
+    this.signal = host.signal;
+  }
+
+  /**
+   * Adds text to the answer. Resolves once the text is queued.
+   * @param {string | Iterable<string> | AsyncIterable<string>} source
+   * @returns {Promise<void>}
+   */
+  stream(source) {
+    return this.#host.stream(typeof source === "string" ? [source] : source);
+  }
+
+  /**
+   * Runs an action and saves its result as JSON. Later runs of the handler get that result instead.
+   * @template T
+   * @param {string} name
+   * @param {() => T | Promise<T>} action
+   * @returns {Promise<T>}
+   */
+  step(name, action) {
+    checkText(name);
+    checkArgument(typeof action === "function", "A step needs a name and a function.");
+    return this.#host.step(name, action);
+  }
+
+  /**
+   * Posts a question, and ends this run. Once the asker replies, the handler runs again and gets the reply.
+   * @param {string} question
+   * @param {{data?: Data, timeoutMs?: number}} [options] The default timeout is 30 days.
+   * @returns {Promise<JobMessage | undefined>} `undefined` after the timeout.
+   */
+  ask(question, { data, timeoutMs } = {}) {
+    checkText(question);
+    checkArgument(question.trim(), "A question needs a text.");
+    checkIntegers({ timeoutMs }, 0, WAIT_MS_MAX);
+    const until = timeoutMs === undefined || timeoutMs === WAIT_MS_MAX ? undefined : Date.now() + timeoutMs;
+    return this.#host.wait({ message: question, data: parseData(data), until });
+  }
+
+  /**
+   * Ends this run. The handler runs again later, and then passes this call.
+   * @param {number | Date} time Milliseconds from now, or a date. At most 30 days ahead.
+   * @returns {Promise<void>}
+   */
+  sleep(time) {
+    const ms = Math.ceil(time instanceof Date ? Math.max(Number(time) - Date.now(), 0) : time);
+    checkIntegers({ ms }, 0, WAIT_MS_MAX);
+    return this.#host.wait({ until: Date.now() + ms });
+  }
+}
