@@ -318,12 +318,16 @@ def test_threads_share_one_iterator_and_one_channel(channel):
     assert list(messages) == []
 
 
-@pytest.mark.parametrize("name", ["Accord", "Channel", "Subscription", "Watch", "MyChannels"])
+@pytest.mark.parametrize(
+    "name", ["Accord", "Channel", "Subscription", "Watch", "MyChannels", "Worker"]
+)
 def test_sync_and_async_classes_have_the_same_members(name):
+    def parameters(function):
+        found = inspect.signature(function).parameters.values()
+        return [it.replace(annotation=None) if it.name == "handler" else it for it in found]
+
     def members(cls):
         public = {name: getattr(cls, name) for name in dir(cls) if not name.startswith("_")}
-        return {
-            name: callable(it) and inspect.signature(it).parameters for name, it in public.items()
-        }
+        return {name: callable(it) and parameters(it) for name, it in public.items()}
 
     assert members(getattr(accord_client, name)) == members(getattr(accord_client, f"Async{name}"))

@@ -1,5 +1,6 @@
 """Client for Accord: each message once and in order, whichever node fails."""
 
+from ._agents import AgentInfo, JobInfo, Question, Reply, TokenUsage
 from ._async import AsyncAccord
 from ._changes import Appended, Change, Deleted, Edited, Gap, Position, Reacted, Trimmed
 from ._channel import AsyncChannel
@@ -11,7 +12,9 @@ from ._errors import (
     ForbiddenError,
     GoneError,
     HeadMismatchError,
+    LeaseLostError,
     NotFoundError,
+    PermanentError,
     QuotaExceededError,
     StreamEndedError,
     TlsError,
@@ -19,6 +22,7 @@ from ._errors import (
     UnavailableError,
     VersionMismatchError,
 )
+from ._job import AsyncJob
 from ._models import (
     AgentDelta,
     Answer,
@@ -53,21 +57,26 @@ from ._subscription import AsyncSubscription
 from ._sync import Accord
 from ._sync_channel import Channel
 from ._sync_handles import MyChannels, Stream, Subscription, Watch
+from ._sync_worker import Job, Worker
 from ._tokens import Token
 from ._watch import AsyncWatch
+from ._worker import AsyncWorker
 
 __all__ = [
     "Accord",
     "AccordError",
     "AgentDelta",
+    "AgentInfo",
     "Answer",
     "Appended",
     "AsyncAccord",
     "AsyncChannel",
+    "AsyncJob",
     "AsyncMyChannels",
     "AsyncStream",
     "AsyncSubscription",
     "AsyncWatch",
+    "AsyncWorker",
     "CaughtUp",
     "Change",
     "Channel",
@@ -86,20 +95,26 @@ __all__ = [
     "Gap",
     "GoneError",
     "HeadMismatchError",
+    "Job",
+    "JobInfo",
+    "LeaseLostError",
     "Member",
     "Membership",
     "Message",
     "MyChannels",
     "MyChannelsEvent",
     "NotFoundError",
+    "PermanentError",
     "Position",
     "Presence",
+    "Question",
     "Quota",
     "QuotaExceededError",
     "Reacted",
     "Reaction",
     "Receipt",
     "Replies",
+    "Reply",
     "Retention",
     "Scheduled",
     "ServerInfo",
@@ -111,6 +126,7 @@ __all__ = [
     "Subscription",
     "TlsError",
     "Token",
+    "TokenUsage",
     "Trimmed",
     "Typing",
     "UnauthenticatedError",
@@ -119,4 +135,5 @@ __all__ = [
     "VersionMismatchError",
     "Watch",
     "WatchEvent",
+    "Worker",
 ]

@@ -8,19 +8,22 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from os import PathLike
 from types import EllipsisType
-from typing import Any, Self
+from typing import Any, Literal, Self
 from weakref import WeakValueDictionary
 
+from ._agents import AgentInfo, ReplyMode, Trigger
 from ._channel import AsyncChannel
 from ._core import Core
 from ._errors import AccordError, NotFoundError
-from ._http import Http, parse_json
-from ._json import Json, without_ellipsis
+from ._http import Http, needs_route, parse_json, path_segment
+from ._job import AsyncHandler, AsyncJob, webhook_request
+from ._json import Json, without_ellipsis, without_none
 from ._models import ChannelInfo, Membership, Quota, Retention, ServerInfo, Usage
 from ._my_channels import AsyncMyChannels
 from ._retry import Nodes
 from ._tokens import Token
 from ._user import User, name_list, needs_members
+from ._worker import CONCURRENCY_DEFAULT, DRAIN_S_DEFAULT, AsyncWorker
 
 TIMEOUT_S_DEFAULT = 30.0
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
@@ -138,13 +141,21 @@ class AsyncAccord:
         return self._channel(created.server_id, created.id)
 
     async def direct(
-        self, server: str, users: str | Iterable[str], *, username: str | None = None
+        self,
+        server: str,
+        users: str | Iterable[str] = (),
+        *,
+        agent: str | None = None,
+        username: str | None = None,
     ) -> AsyncChannel:
-        """The user's direct conversation with up to nine others. It is created if necessary."""
+        """The user's direct conversation with up to nine others or an agent. It may be created."""
         path = self._user.path(f"{await self._server_path(server)}/direct", username)
+        body = without_none(users=name_list(users), agent=agent)
         with needs_members():
-            response = await self._http.write("POST", path, {"users": name_list(users)})
+            response = await self._http.write("POST", path, body)
         opened = ChannelInfo.from_json(parse_json(response))
+        if agent is not None and opened.agent is None:
+            raise AccordError("the node is too old for a conversation with an agent", 501)
         return self._channel(opened.server_id, opened.id)
 
     async def my_channels(self, *, username: str | None = None) -> list[Membership]:
@@ -233,6 +244,83 @@ class AsyncAccord:
         """Deletes a channel with all its messages."""
         await self._http.write("DELETE", await self._channel_path(server, channel))
 
+    async def agents(self, server: str | None = None) -> list[AgentInfo]:
+        """The cluster's agents, followed by those of the server."""
+        scope = "/api" if server is None else await self._server_path(server)
+        with needs_route("a server's agents"):
+            items = parse_json(await self._http.get(f"{scope}/agents"))
+        return [AgentInfo.from_json(item) for item in items]
+
+    async def get_agent(self, server: str, name: str) -> AgentInfo:
+        """Reads the whole definition of a server's agent."""
+        with needs_route("a server's agents"):
+            response = await self._http.get(await self._agent_path(server, name))
+        return AgentInfo.from_json(parse_json(response))
+
+    async def set_agent(
+        self,
+        server: str,
+        name: str,
+        *,
+        kind: Literal["worker", "model"] = "worker",
+        reply: ReplyMode | None = None,
+        description: str | None = None,
+        triggers: Trigger | Iterable[Trigger] | None = None,
+        callers: str | Iterable[str] | None = None,
+        calls_per_user_per_day: int | None = None,
+        provider: str | None = None,
+        system_prompt: str | None = None,
+        state: bool | None = None,
+    ) -> AgentInfo:
+        """Adds an agent to a server, or replaces its whole definition."""
+        body = without_none(
+            kind=kind,
+            reply=reply,
+            description=description,
+            triggers=None if triggers is None else name_list(triggers),
+            callers=None if callers is None else name_list(callers),
+            calls_per_user_per_day=calls_per_user_per_day,
+            provider=provider,
+            system_prompt=system_prompt,
+            state=state,
+        )
+        response = await self._http.write("PUT", await self._agent_path(server, name), body)
+        return AgentInfo.from_json(parse_json(response))
+
+    async def delete_agent(self, server: str, name: str) -> None:
+        """Deletes a server's agent, and cancels its unfinished jobs."""
+        await self._http.write("DELETE", await self._agent_path(server, name))
+
+    @asynccontextmanager
+    async def worker(
+        self,
+        agent: str,
+        handler: AsyncHandler,
+        *,
+        server: str | None = None,
+        concurrency: int = CONCURRENCY_DEFAULT,
+        lease_ms: int | None = None,
+        drain: float | None = DRAIN_S_DEFAULT,
+    ) -> AsyncIterator[AsyncWorker]:
+        """Runs the handler for the jobs of a server's agent, or of the cluster's without `server`.
+
+        When the block ends, running jobs get `drain` seconds to finish, and are then released.
+        """
+        worker = await self._start_worker(agent, handler, server, concurrency, lease_ms, drain)
+        try:
+            yield worker
+        finally:
+            await worker._exit()
+
+    async def run_job(
+        self,
+        body: bytes | str | Mapping[str, Any],
+        headers: Mapping[str, str],
+        handler: AsyncHandler,
+    ) -> None:
+        """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
+        await AsyncJob(self._http, webhook_request(body, headers))._run(handler)
+
     @property
     def _http(self) -> Http:
         return self._core.registry.current().http
@@ -244,6 +332,22 @@ class AsyncAccord:
     def _channel(self, server: str, channel: str) -> AsyncChannel:
         new = AsyncChannel(self._core, server, channel)
         return self._channels.setdefault((server, channel), new)
+
+    async def _start_worker(
+        self,
+        agent: str,
+        handler: AsyncHandler,
+        server: str | None,
+        concurrency: int,
+        lease_ms: int | None,
+        drain: float | None,
+    ) -> AsyncWorker:
+        path = f"{await self._agent_path(server, agent)}/claim"
+        return AsyncWorker(self._http, path, handler, concurrency, lease_ms, drain)
+
+    async def _agent_path(self, server: str | None, name: str) -> str:
+        scope = "/api" if server is None else await self._server_path(server)
+        return f"{scope}/agents/{path_segment('the name of an agent', name)}"
 
     async def _update(self, path: str, retention: object, **others: object) -> Json:
         policy = retention.to_json() if isinstance(retention, Retention) else retention

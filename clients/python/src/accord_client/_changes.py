@@ -27,13 +27,14 @@ class Position(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Edited(Model):
-    """The whole new text and data of a message."""
+    """The whole new text and data of a message. With `streaming`, appends follow it."""
 
     pos: str
     seq: int
     message: str
     edited_at: int
     data: Json | None = field(default=None, hash=False)
+    streaming: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from typing import Any
 
 import httpx
 
+from ._agents import JobInfo, JobState
 from ._changes import Position
 from ._core import Core
 from ._errors import AccordError, GoneError, NotFoundError, UnavailableError
@@ -365,6 +366,15 @@ class AsyncChannel:
     async def typing(self) -> None:
         """Shows the user as typing. Does nothing without a connected subscription or watch."""
         await self._sockets.typing(self.id)
+
+    async def jobs(self, *, state: JobState | None = None) -> list[JobInfo]:
+        """The unfinished and the recently finished jobs of agents."""
+        items = await self._http.get_all_pages(with_query(f"{self._path}/jobs", state=state))
+        return [JobInfo.from_json(item) for item in items]
+
+    async def cancel_job(self, id: str) -> None:
+        """Cancels an unfinished job. A streamed reply keeps its text."""
+        await self._http.write("DELETE", f"{self._path}/jobs/{path_segment('an id', id)}")
 
     async def members(self) -> list[Member]:
         """The members, sorted by user name."""

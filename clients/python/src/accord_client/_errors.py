@@ -12,6 +12,7 @@ UNKNOWN_PATH = "/problems/unknown-path"
 _EXCERPT_BYTES_MAX = 200
 # The client broke the protocol, and would do so again on a new socket.
 _FINAL_CLOSE_CODES = {1002, 1003, 1007, 1009}
+_FINAL_LIMITS = {"/problems/too-many-jobs", "/problems/too-many-streams", "/problems/daily-limit"}
 
 
 class AccordError(Exception):
@@ -64,6 +65,14 @@ class VersionMismatchError(ConflictError):
 
 class StreamEndedError(ConflictError):
     """The streamed message has ended, or was stopped or deleted."""
+
+
+class LeaseLostError(ConflictError):
+    """The job was cancelled, its lease has expired, or the worker has stopped."""
+
+
+class PermanentError(Exception):
+    """Raised in a job's handler, it fails the job without another attempt."""
 
 
 class GoneError(AccordError):
@@ -168,9 +177,11 @@ def _from_problem(status: int, problem: str | None, fields: dict[str, Any]) -> A
 
 
 def _from_status(status: int, detail: str, problem: str | None = None) -> AccordError:
-    if problem in ("/problems/too-many-jobs", "/problems/too-many-streams"):
+    if problem in _FINAL_LIMITS:
         # Waiting would hold up the channel's later writes, even those that make room.
         return AccordError(detail, status, problem)
+    if problem == "/problems/lease-lost":
+        return LeaseLostError(detail, status, problem)
     if problem == VERSION_MISMATCH:
         return VersionMismatchError(detail, status, problem)
     if problem == "/problems/quota-exceeded":

@@ -3,7 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 from uuid import uuid4
@@ -51,9 +51,7 @@ class Http:
         self.on_close: set[Callable[[], Awaitable[None]]] = set()
         self._slots = asyncio.Semaphore(_REQUESTS_MAX)
         self._woken = asyncio.Event()
-        self._client = httpx.AsyncClient(
-            verify=tls, timeout=httpx.Timeout(ANSWER_S_MAX, connect=_CONNECT_S_MAX)
-        )
+        self._client = httpx.AsyncClient(verify=tls)
 
     async def close(self) -> None:
         await asyncio.gather(*(close() for close in list(self.on_close)))
@@ -100,7 +98,7 @@ class Http:
     async def check_ready(self, url: str) -> None:
         """Raises UnavailableError if this node reports that it cannot serve."""
         try:
-            await self._attempt("GET", f"{url}/readyz", None, {})
+            await self.attempt("GET", f"{url}/readyz", None, {})
         except AccordError as error:
             # A proxy may block this path, and a large frame on a slow link can delay the answer.
             if isinstance(error, UnavailableError) and error.status not in (None, 429):
@@ -133,6 +131,35 @@ class Http:
         """Drops the request if the node is unavailable, because a late one would be useless."""
         with suppress(UnavailableError):
             await self._request("POST", path, body, {}, None, retries=False)
+
+    async def attempt(
+        self,
+        method: str,
+        url: str,
+        content: bytes | None,
+        headers: dict[str, str],
+        *,
+        wait_s: float = 0,
+    ) -> httpx.Response:
+        """Sends one request. `wait_s` is the time for which the node may hold a long poll."""
+        encoded = httpx.Headers(headers, encoding="utf-8")
+        timeout = httpx.Timeout(ANSWER_S_MAX + wait_s, connect=_CONNECT_S_MAX)
+        # A long poll takes no slot, so that idle workers delay no other request.
+        async with nullcontext() if wait_s else self._slots:
+            self.check_open()
+            try:
+                with muted():
+                    response = await self._client.request(
+                        method, url, content=content, headers=encoded, timeout=timeout
+                    )
+            except (httpx.LocalProtocolError, httpx.InvalidURL) as error:
+                raise ValueError(f"the request is invalid: {error}") from error
+            except (httpx.RequestError, OSError) as error:
+                raise from_transport(error, f"{error!r} for {url}") from error
+        if response.is_success:
+            return response
+        retry_after = response.headers.get("Retry-After")
+        raise from_response(response.status_code, response.content, retry_after)
 
     async def pause(self, seconds: float) -> None:
         """Sleeps until the time is over or `wake` is called."""
@@ -182,7 +209,7 @@ class Http:
                         if token == previous_token and is_right_missing(last):
                             break
                         all_headers = headers | authorization(token)
-                        response = await self._attempt(method, url + path, content, all_headers)
+                        response = await self.attempt(method, url + path, content, all_headers)
                         return _unless_page(response, path, key)
                     except AccordError as error:
                         last = error
@@ -200,26 +227,6 @@ class Http:
             timed_out.key = key
             raise timed_out from last
         raise last
-
-    async def _attempt(
-        self, method: str, url: str, content: bytes | None, headers: dict[str, str]
-    ) -> httpx.Response:
-        encoded = httpx.Headers(headers, encoding="utf-8")
-        async with self._slots:
-            self.check_open()
-            try:
-                with muted():
-                    response = await self._client.request(
-                        method, url, content=content, headers=encoded
-                    )
-            except (httpx.LocalProtocolError, httpx.InvalidURL) as error:
-                raise ValueError(f"the request is invalid: {error}") from error
-            except (httpx.RequestError, OSError) as error:
-                raise from_transport(error, f"{error!r} for {url}") from error
-        if response.is_success:
-            return response
-        retry_after = response.headers.get("Retry-After")
-        raise from_response(response.status_code, response.content, retry_after)
 
 
 def _unless_page(response: httpx.Response, path: str, key: str | None) -> httpx.Response:

@@ -67,7 +67,7 @@ class ServerInfo(_Info):
 class ChannelInfo(_Info):
     """`effective_retention` is the channel's own `retention`, or else its server's.
 
-    Only a `direct` conversation has `users` and `display_names`.
+    Only a `direct` conversation has `users` and `display_names`, and may have an `agent`.
     """
 
     id: str
@@ -81,6 +81,7 @@ class ChannelInfo(_Info):
     direct: bool = False
     users: tuple[str, ...] = ()
     display_names: Mapping[str, str] = field(default_factory=dict, hash=False)
+    agent: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +108,7 @@ class Membership(_Info):
     direct: bool = False
     users: tuple[str, ...] = ()
     display_names: Mapping[str, str] = field(default_factory=dict, hash=False)
+    agent: str | None = None
 
     def _advance(self, head: int, read_seq: int) -> Self:
         """Keeps the higher of the heads, and of the marks."""
@@ -177,6 +179,8 @@ class Message(Model):
     interrupted: bool = False
     updated: str | None = None
     display_name: str | None = field(default=None, compare=False)
+    # Set only in a job's `history`, if the middle of the text was left out.
+    shortened: bool = False
 
     @property
     def time(self) -> datetime:
@@ -200,8 +204,8 @@ class Message(Model):
 
     def _changed_fields(self, change: Edited | Deleted | Reacted | Appended) -> Json:
         match change:
-            case Edited(message=text, data=data, edited_at=edited_at):
-                return {"message": text, "data": data, "edited_at": edited_at, "streaming": False}
+            case Edited(message=text, data=data, edited_at=at, streaming=streaming):
+                return {"message": text, "data": data, "edited_at": at, "streaming": streaming}
             case Deleted():
                 content: Json = {"message": "", "data": None, "reactions": (), "edited_at": None}
                 return content | {"deleted": True, "streaming": False, "interrupted": False}

@@ -1,18 +1,22 @@
 """The client for code without asyncio: the async one, run on a thread."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from os import PathLike
 from types import EllipsisType
-from typing import Any, Self
+from typing import Any, Literal, Self
 
+from ._agents import AgentInfo, ReplyMode, Trigger
 from ._async import TIMEOUT_S_DEFAULT, AsyncAccord
+from ._errors import ClosedError
 from ._json import Json
 from ._loop import LoopThread
 from ._models import ChannelInfo, Membership, Quota, Retention, ServerInfo, Usage
 from ._sync_channel import Channel
 from ._sync_handles import MyChannels
+from ._sync_worker import Handler, Worker, on_thread
 from ._tokens import Token
+from ._worker import CONCURRENCY_DEFAULT, DRAIN_S_DEFAULT
 
 
 class Accord:
@@ -105,10 +109,15 @@ class Accord:
         return Channel(self._loop, self._loop.run(creating))
 
     def direct(
-        self, server: str, users: str | Iterable[str], *, username: str | None = None
+        self,
+        server: str,
+        users: str | Iterable[str] = (),
+        *,
+        agent: str | None = None,
+        username: str | None = None,
     ) -> Channel:
-        """The user's direct conversation with up to nine others. It is created if necessary."""
-        opening = self._client.direct(server, users, username=username)
+        """The user's direct conversation with up to nine others or an agent. It may be created."""
+        opening = self._client.direct(server, users, agent=agent, username=username)
         return Channel(self._loop, self._loop.run(opening))
 
     def my_channels(self, *, username: str | None = None) -> list[Membership]:
@@ -180,3 +189,76 @@ class Accord:
     def delete_channel(self, server: str, channel: str) -> None:
         """Deletes a channel with all its messages."""
         self._loop.run(self._client.delete_channel(server, channel))
+
+    def agents(self, server: str | None = None) -> list[AgentInfo]:
+        """The cluster's agents, followed by those of the server."""
+        return self._loop.run(self._client.agents(server))
+
+    def get_agent(self, server: str, name: str) -> AgentInfo:
+        """Reads the whole definition of a server's agent."""
+        return self._loop.run(self._client.get_agent(server, name))
+
+    def set_agent(
+        self,
+        server: str,
+        name: str,
+        *,
+        kind: Literal["worker", "model"] = "worker",
+        reply: ReplyMode | None = None,
+        description: str | None = None,
+        triggers: Trigger | Iterable[Trigger] | None = None,
+        callers: str | Iterable[str] | None = None,
+        calls_per_user_per_day: int | None = None,
+        provider: str | None = None,
+        system_prompt: str | None = None,
+        state: bool | None = None,
+    ) -> AgentInfo:
+        """Adds an agent to a server, or replaces its whole definition."""
+        setting = self._client.set_agent(
+            server,
+            name,
+            kind=kind,
+            reply=reply,
+            description=description,
+            triggers=triggers,
+            callers=callers,
+            calls_per_user_per_day=calls_per_user_per_day,
+            provider=provider,
+            system_prompt=system_prompt,
+            state=state,
+        )
+        return self._loop.run(setting)
+
+    def delete_agent(self, server: str, name: str) -> None:
+        """Deletes a server's agent, and cancels its unfinished jobs."""
+        self._loop.run(self._client.delete_agent(server, name))
+
+    @contextmanager
+    def worker(
+        self,
+        agent: str,
+        handler: Handler,
+        *,
+        server: str | None = None,
+        concurrency: int = CONCURRENCY_DEFAULT,
+        lease_ms: int | None = None,
+        drain: float | None = DRAIN_S_DEFAULT,
+    ) -> Iterator[Worker]:
+        """Runs the handler for the jobs of a server's agent, or of the cluster's without `server`.
+
+        When the block ends, running jobs get `drain` seconds to finish, and are then released.
+        """
+        run = on_thread(self._loop, handler)
+        starting = self._client._start_worker(agent, run, server, concurrency, lease_ms, drain)
+        worker = self._loop.run(starting)
+        try:
+            yield Worker(self._loop, worker)
+        finally:
+            with suppress(ClosedError):
+                self._loop.run(worker._exit())
+
+    def run_job(
+        self, body: bytes | str | Mapping[str, Any], headers: Mapping[str, str], handler: Handler
+    ) -> None:
+        """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
+        self._loop.run(self._client.run_job(body, headers, on_thread(self._loop, handler)))

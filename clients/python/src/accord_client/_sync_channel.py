@@ -6,6 +6,7 @@ from datetime import datetime
 from types import EllipsisType
 from typing import Any
 
+from ._agents import JobInfo, JobState
 from ._channel import KEEP_DEFAULT, AsyncChannel, message_list
 from ._errors import ClosedError
 from ._json import Json
@@ -289,6 +290,14 @@ class Channel:
     def typing(self) -> None:
         """Shows the user as typing. Does nothing without a connected subscription or watch."""
         self._loop.run(self._channel.typing())
+
+    def jobs(self, *, state: JobState | None = None) -> list[JobInfo]:
+        """The unfinished and the recently finished jobs of agents."""
+        return self._loop.run(self._channel.jobs(state=state))
+
+    def cancel_job(self, id: str) -> None:
+        """Cancels an unfinished job. A streamed reply keeps its text."""
+        self._loop.run(self._channel.cancel_job(id))
 
     def members(self) -> list[Member]:
         """The members, sorted by user name."""

@@ -14,7 +14,7 @@ THREAD_NAME = "accord-client"
 T = TypeVar("T")
 
 
-def run_in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
+def run_in_thread(function: Callable[[], T], name: str = THREAD_NAME) -> asyncio.Future[T]:
     future = Future[T]()
     context = copy_context()
 
@@ -26,7 +26,7 @@ def run_in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
                 future.set_exception(error)
 
     try:
-        threading.Thread(target=run, name=THREAD_NAME, daemon=True).start()
+        threading.Thread(target=run, name=name, daemon=True).start()
     except RuntimeError:
         # Python 3.12 starts no thread during exit.
         run()

@@ -1,0 +1,114 @@
+"""The actions of one lease, and its heartbeats.
+
+Only one action is in flight at a time, because the cluster recognizes a repeat only of the last.
+An action is retried until the lease has certainly expired, whatever the client's timeout is.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable
+
+from ._errors import AccordError, ClosedError, LeaseLostError
+from ._http import Http, parse_json
+from ._json import Json, dumps
+from ._retry import Retry
+
+# Two heartbeats in a row can be late without losing the lease.
+_HEARTBEATS_PER_LEASE = 3
+# A heartbeat also detects that the job was cancelled.
+_HEARTBEAT_S_MAX = 5.0
+# A webhook's request has no `lease_ms`. Its lease lasts this long by default.
+_WEBHOOK_LEASE_S = 300.0
+# Bounds the rate of heartbeats if the length is estimated with a clock that is ahead.
+_ESTIMATED_HEARTBEAT_S_MIN = 0.2
+_FINAL_ACTIONS = ("wait", "complete", "fail")
+
+
+class Lease:
+    def __init__(self, http: Http, path: str, secret: str, length_ms: int | None) -> None:
+        # Set once the lease has expired or was refused.
+        self.lost: LeaseLostError | None = None
+        # The error of the latest action that the cluster has refused.
+        self.refusal: AccordError | None = None
+        # True once a final action has succeeded.
+        self.is_released = False
+        self.on_lost: Callable[[], object] = lambda: None
+        self._http = http
+        self._path = path
+        self._headers = {"Accord-Lease": secret, "Content-Type": "application/json"}
+        self._is_length_known = length_ms is not None
+        self._length_s = _WEBHOOK_LEASE_S if length_ms is None else length_ms / 1000
+        # Without a length, the first heartbeat is sent at once to learn it.
+        self._interval_s = self._length_s / _HEARTBEATS_PER_LEASE if length_ms else 0
+        self._renewed_at = time.monotonic()
+        self._turn = asyncio.Lock()
+
+    @property
+    def is_held(self) -> bool:
+        return not (self.lost or self.is_released)
+
+    def check(self) -> None:
+        if not self.is_held:
+            raise self.lost or LeaseLostError("the job has ended")
+
+    async def act(self, action: str, body: Json) -> None:
+        content = dumps(body).encode()
+        async with self._turn:
+            self.check()
+            try:
+                async with asyncio.timeout(self._renewed_at + self._length_s - time.monotonic()):
+                    response = await self._send(action, content)
+            except TimeoutError:
+                raise self.lose("the lease has expired, because no node renewed it") from None
+            except (LeaseLostError, ClosedError) as error:
+                raise self.lose(str(error), error.status, error.problem) from None
+            except AccordError as error:
+                self.refusal = error
+                raise
+            self._renewed_at = time.monotonic()
+            self.is_released = action in _FINAL_ACTIONS
+            if not self._is_length_known and "expires_at" in response:
+                remaining_s = response["expires_at"] / 1000 - time.time()
+                self._length_s = max(remaining_s, _WEBHOOK_LEASE_S)
+                interval_s = remaining_s / _HEARTBEATS_PER_LEASE
+                self._interval_s = max(interval_s, _ESTIMATED_HEARTBEAT_S_MIN)
+
+    async def keep(self) -> None:
+        """Sends a heartbeat whenever no other action has renewed the lease."""
+        try:
+            while self.is_held:
+                due = self._renewed_at + min(self._interval_s, _HEARTBEAT_S_MAX)
+                if due > time.monotonic():
+                    await asyncio.sleep(due - time.monotonic())
+                else:
+                    await self.act("heartbeat", {})
+        except AccordError as error:
+            self.lose(f"a heartbeat was refused: {error}", error.status, error.problem)
+
+    async def abandon(self, reason: str) -> None:
+        """Fails the attempt, and refuses all further actions."""
+        if self.is_held:
+            self.lose(reason)
+            await self._send("fail", dumps({"error": reason}).encode())
+
+    def lose(
+        self, detail: str, status: int | None = None, problem: str | None = None
+    ) -> LeaseLostError:
+        error = self.lost or LeaseLostError(detail, status, problem)
+        if self.is_held:
+            self.lost = error
+            self.on_lost()
+        return error
+
+    async def _send(self, action: str, content: bytes) -> Json:
+        retry = Retry(self._http.nodes, self._http.tokens)
+        while True:
+            url = self._http.nodes.current
+            try:
+                response = await self._http.attempt(
+                    "POST", f"{url}{self._path}/{action}", content, self._headers
+                )
+                parsed: Json = parse_json(response)
+                return parsed
+            except AccordError as error:
+                await self._http.pause(retry.delay(error, url, None))

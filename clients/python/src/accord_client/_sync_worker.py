@@ -1,0 +1,92 @@
+"""Jobs and workers for code without asyncio. Each handler runs on its own thread."""
+
+from collections.abc import Callable, Iterable
+from datetime import timedelta
+from typing import TypeAlias, TypeVar, cast
+
+from ._agents import Result
+from ._job import AsyncHandler, AsyncJob, JobFields, record_text
+from ._json import Json
+from ._loop import LoopThread
+from ._models import Message
+from ._threads import run_in_thread
+from ._worker import AsyncWorker
+
+T = TypeVar("T")
+Handler: TypeAlias = Callable[["Job"], Result]
+
+
+class Job(JobFields):
+    """The argument of a handler, which runs again from its start after each wait or failure."""
+
+    def __init__(self, loop: LoopThread, job: AsyncJob) -> None:
+        super().__init__(job._request)
+        self._loop = loop
+        self._job = job
+
+    @property
+    def cancelled(self) -> bool:
+        """True once the lease is lost, as after Stop. Each method then raises LeaseLostError."""
+        return self._job.cancelled
+
+    def stream(self, text: str | Iterable[str]) -> None:
+        """Adds text to the answer. An iterable is not read if its text is already there."""
+        if not self._job._skips_text():
+            for piece in [text] if isinstance(text, str) else text:
+                self._loop.run(self._job._write(piece))
+
+    def step(self, name: str, function: Callable[[], T]) -> T:
+        """Calls a function and checkpoints its JSON result. A replay returns it without a call."""
+        if self._loop.run(self._job._begin_step(name)):
+            try:
+                with record_text() as texts:
+                    value = function()
+                self._loop.run(self._job._save_step(name, value, texts))
+            finally:
+                self._loop.run(self._job._end_step(name))
+        return cast(T, self._job._step_value(name))
+
+    def ask(
+        self, message: str, *, data: Json | None = None, timeout: float | timedelta | None = None
+    ) -> Message | None:
+        """Posts a question, and ends this run. In the next run, it returns the asker's reply.
+
+        It returns None after `timeout` seconds without a reply, or after 30 days.
+        """
+        return self._loop.run(self._job.ask(message, data=data, timeout=timeout))
+
+    def sleep(self, seconds: float | timedelta) -> None:
+        """Ends this run. The next one begins after up to 30 days, and continues here."""
+        self._loop.run(self._job.sleep(seconds))
+
+
+class Worker:
+    """A running worker, from `Accord.worker`."""
+
+    def __init__(self, loop: LoopThread, worker: AsyncWorker) -> None:
+        self._loop = loop
+        self._worker = worker
+
+    def stop(self) -> None:
+        """Stops claiming, and lets the running jobs finish. A signal handler may call it."""
+        self._worker.stop()
+
+    def wait(self) -> None:
+        """Waits until the worker has stopped. Raises the error if the cluster has refused it."""
+        self._loop.run(self._worker.wait())
+
+
+def on_thread(loop: LoopThread, handler: Handler) -> AsyncHandler:
+    def call(job: AsyncJob) -> Result:
+        try:
+            return handler(Job(loop, job))
+        except (StopIteration, SystemExit, KeyboardInterrupt) as error:
+            # A future cannot hold the first, and the others would end the client's loop.
+            raise RuntimeError(f"the handler raised {error!r}") from error
+
+    async def run(job: AsyncJob) -> Result:
+        # A thread cannot be cancelled, so it counts against the concurrency until it returns.
+        job._is_interruptible = False
+        return await run_in_thread(lambda: call(job), name="accord-job")
+
+    return run
