@@ -80,13 +80,13 @@ export class App {
   }
 
   /**
-   * Shows the direct conversation with some users.
+   * Shows the direct conversation with some users or an agent.
    * @param {string} server
    * @param {string[]} users
-   * @param {AbortSignal} [signal]
+   * @param {{agent?: string, signal?: AbortSignal}} [options]
    */
-  async openDirect(server, users, signal) {
-    const { id } = await this.session.client.openDirect(server, users, { signal });
+  async openDirect(server, users, options) {
+    const { id } = await this.session.client.openDirect(server, users, options);
     location.hash = `#/chat/${server}/${id}`;
     focusMain();
   }
@@ -155,8 +155,10 @@ export class App {
       room?.channel.leave();
       const unsent = this.unsent.get(id) ?? { drafts: new Map(), refused: [] };
       this.unsent.set(id, unsent);
-      room = new Room(this.session, server, id, unsent, (ms) => this.monitor.history.acknowledged(ms));
+      const { session, directory } = this;
+      room = new Room(session, server, id, directory.agents, unsent, (ms) => this.monitor.history.acknowledged(ms));
     }
+    room.agents = this.directory.agents;
     this.rooms.delete(id);
     this.rooms.set(id, room);
     for (const { channel } of [...this.rooms.values()].slice(0, -ROOMS_MAX)) {

@@ -8,7 +8,7 @@ import { clusterView } from "./cluster/view.js";
 import { accountView } from "./sign-in.js";
 import { html, nothing, repeat } from "./ui/draw.js";
 import { icon } from "./ui/icons.js";
-import { bar, iconButton, navLink, shell } from "./ui/parts.js";
+import { agentBadge, bar, iconButton, navLink, shell } from "./ui/parts.js";
 
 /** @import { App } from "./app.js" */
 
@@ -67,7 +67,7 @@ function top(app) {
     room.mayWrite &&
     iconButton("settings", "Channel settings", () => openChannelSettings(app, info));
   const sign = info?.private ? html`${icon("lock")}<span class="unseen">Private</span>` : "#";
-  const title = html`${info?.direct ? nothing : sign} <bdi>${room.name}</bdi> <small><bdi>${info?.topic ?? directory.serverInfo?.name}</bdi></small>`;
+  const title = html`${info?.direct ? nothing : sign} <bdi>${room.name}</bdi> ${info?.agent ? agentBadge() : nothing} <small><bdi>${info?.topic ?? directory.serverInfo?.name}</bdi></small>`;
   return bar(title, [connection, search, state, settings || nothing, details], hasUnread);
 }
 

@@ -73,13 +73,13 @@ export class Session {
   }
 
   /**
-   * Returns a channel's name. That of a direct conversation lists the other users.
-   * @param {{name: string, users?: readonly string[]}} channel
+   * Returns a channel's name. That of a direct conversation lists the agent and the other users.
+   * @param {{name: string, users?: readonly string[], agent?: string}} channel
    */
-  nameOf({ name, users }) {
+  nameOf({ name, users, agent }) {
     if (!users) return name;
-    const others = users.filter((user) => user !== this.username);
-    return others.map((user) => this.names.label(user)).join(", ") || `${this.names.of(this.username)} (you)`;
+    const others = users.filter((user) => user !== this.username).map((user) => this.names.label(user));
+    return [agent ?? [], others].flat().join(", ") || `${this.names.of(this.username)} (you)`;
   }
 
   /** @param {string} text */

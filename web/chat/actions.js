@@ -1,4 +1,4 @@
-// The menu of a message: react, reply in a thread, edit, delete.
+// The menu of a message: react, reply, edit, delete.
 //
 // The page does not know the user's rights. It offers an action, and shows the node's reason if that refuses it.
 
@@ -8,6 +8,7 @@ import { menuItem, openMenu } from "../ui/menu.js";
 import { confirmDeletion, prompt } from "../ui/prompt.js";
 import { isEditable, startEdit } from "./edit.js";
 import { openThread } from "./navigation.js";
+import { startReply } from "./reply.js";
 import { findIn } from "./scroll.js";
 
 /** @import { Message } from "../../accord.js" */
@@ -55,6 +56,7 @@ function items(room, message, thread) {
     });
   const edit = checked(() => startEdit(room, message, thread));
   const reply = checked(() => openThread(room, message.thread ?? message.seq));
+  const answer = checked(() => startReply(room, message));
   const askKey = checked(() => askForReaction(room, message));
   const remove = checked(() => askToDelete(room, message, thread));
   const reactions = REACTIONS.map(
@@ -65,6 +67,7 @@ function items(room, message, thread) {
   return html`
     <div class="quick row">${reactions}</div>
     ${menuItem("smile", "Other reaction…", askKey)}
+    ${message.agent ? menuItem("reply", "Reply", answer) : nothing}
     ${thread ? nothing : menuItem("chat", "Reply in thread", reply)}
     ${isEditable(room, message) ? menuItem("edit", "Edit", edit) : nothing}
     ${menuItem("trash", "Delete…", remove, "bad")}`;
@@ -97,12 +100,15 @@ function askForReaction(room, { seq }) {
  * @param {number | undefined} thread
  */
 function askToDelete(room, message, thread) {
+  const permission = message.agent
+    ? "Only the user who asked, or a manager, can delete an agent's reply."
+    : "Only a manager can delete another user's message.";
   const consequence = html`
     <p class="quote clip"><bdi>${room.session.names.author(message)}</bdi>: ${message.message.slice(0, PREVIEW_CHARS)}</p>
     <p class="muted">
       The message is deleted for everyone. You cannot undo this.
       ${message.replies ? "Its replies are kept." : nothing}
-      ${room.isOwn(message) ? nothing : "Only a manager can delete another user's message."}
+      ${room.isOwn(message) ? nothing : permission}
     </p>`;
   // The dialog returns the focus to the message, because a deleted message has no menu button.
   findIn(thread, `[data-seq="${message.seq}"]`)?.focus();

@@ -18,11 +18,12 @@ export class Announcer {
   }
 
   /** @param {Message | undefined} message A streamed one is announced when it ends. */
-  announce(message) {
+  announce(message, verb = "") {
     const { isShown, session } = this.#room;
     if (!message || !isShown || message.streaming || message.deleted || message.username === session.username) return;
     this.#seq = message.seq;
-    session.announce(`${session.names.author(message)}${message.thread ? ", in a thread" : ""}: ${message.message}`);
+    const author = `${session.names.author(message)} ${verb}`.trimEnd();
+    session.announce(`${author}${message.thread ? ", in a thread" : ""}: ${message.message}`);
   }
 
   retract() {

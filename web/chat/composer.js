@@ -8,6 +8,7 @@ import { prompt } from "../ui/prompt.js";
 import { isEditable, startEdit } from "./edit.js";
 import { blockNotice } from "./members-view.js";
 import { showNewest } from "./navigation.js";
+import { cancelReply, replyTargetView } from "./reply.js";
 import { findIn, scrollToEnd } from "./scroll.js";
 
 /** @import { Room } from "./room.js" */
@@ -19,7 +20,7 @@ const TYPISTS_NAMED_MAX = 3;
  * @param {import("../app.js").App} app
  * @param {Room} room
  */
-export function composerView({ directory, monitor }, room) {
+export function composerView({ monitor }, room) {
   const { status, typing, error } = room.channel.state;
   const toNewest = html`<button class="small to-newest" @click=${() => showNewest(room)}>Jump to newest</button>`;
   const obstacle = monitor.lacksMajority
@@ -27,7 +28,7 @@ export function composerView({ directory, monitor }, room) {
     : error && `Still trying. ${error.message}`;
   const stalled = html`<p class="notice warn commands" role="status">${icon("clock")}${obstacle}</p>`;
   /** @type {unknown} */
-  let body = [obstacle && stalled, suggestions(room, directory.commands ?? []), editor(room, `Message ${room.title}`)];
+  let body = [obstacle && stalled, editor(room, `Message ${room.title}`)];
   body = blockNotice(room) ?? body;
   if (room.session.isReadOnly) body = html`<p class="notice info">Guests can read here, but not write.</p>`;
   const isBlocked = room.info?.direct && error?.status === 403;
@@ -83,16 +84,22 @@ export function setDraft(room, text, thread) {
 function editor(room, placeholder, thread) {
   const draft = room.draft(thread);
   const isBlank = !draft.trim();
+  const isReply = Boolean(room.replyTarget(thread));
   /** @param {Event} event */
   const onInput = (event) => {
     // The field may have grown already, which must not count as scrolling away from the end.
     if (!thread && !room.isScrolledUp) scrollToEnd();
     room.setDraft(typed(event), thread);
+    if (room.draft(thread) === "/") room.agents.refresh();
     drawKeystroke();
     if (room.draft(thread)) room.channel.sendTyping();
   };
   /** @param {KeyboardEvent} event */
   const onKey = (event) => {
+    if (event.key === "Escape" && isReply && !event.isComposing) {
+      event.preventDefault();
+      return cancelReply(room, thread);
+    }
     const own = event.key === "ArrowUp" && !draft && lastEditable(room, thread);
     if (!own && !isEnter(event)) return;
     event.preventDefault();
@@ -104,10 +111,11 @@ function editor(room, placeholder, thread) {
       ?disabled=${isBlank} @click=${() => sendLater(room)}>${icon("clock")}</button>`;
   const verb = thread ? "Send reply" : "Send";
   return html`
+    ${suggestions(room, thread)}${replyTargetView(room, thread)}
     <form class="editor" @submit=${submitted(() => send(room, thread))}>
       <textarea rows="1" dir="auto" aria-label=${thread ? "Reply" : "Message"} placeholder=${placeholder}
         enterkeyhint="send" .value=${draft} @input=${onInput} @keydown=${onKey}></textarea>
-      ${thread ? nothing : later}
+      ${thread || isReply ? nothing : later}
       <button class="primary square" aria-label=${verb} title=${verb} ?disabled=${isBlank}>${icon("send")}</button>
     </form>`;
 }
@@ -123,12 +131,16 @@ function lastEditable(room, thread) {
 
 /**
  * @param {Room} room
- * @param {string[]} commands
+ * @param {number | undefined} thread
  */
-function suggestions(room, commands) {
-  const buttons = commands
-    .filter((command) => room.draft() && command.startsWith(room.draft()))
-    .map((command) => html`<button class="small" @click=${() => setDraft(room, `${command} `)}>${command}</button>`);
+function suggestions(room, thread) {
+  const draft = room.draft(thread);
+  const buttons = room.agents.commands
+    .filter(({ name }) => draft && name.startsWith(draft))
+    .map(
+      ({ name, description }) => html`
+      <button class="small" title=${description || nothing} @click=${() => setDraft(room, `${name} `, thread)}>${name}</button>`,
+    );
   if (buttons.length === 0) return nothing;
   return html`<div class="commands row wrap" role="group" aria-label="Commands">${buttons}</div>`;
 }

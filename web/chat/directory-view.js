@@ -1,10 +1,11 @@
 // The lists in the sidebar, and what stands in place of a channel while there is none.
 
-import { html, nothing } from "../ui/draw.js";
+import { html, nothing, repeat, typed } from "../ui/draw.js";
 import { number } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
-import { avatar, failure, focusMain, iconButton, navLink, unreadBadge } from "../ui/parts.js";
+import { agentBadge, avatar, failure, focusMain, iconButton, navLink, unreadBadge } from "../ui/parts.js";
 import { formDialog, prompt } from "../ui/prompt.js";
+import { openAgentsDialog } from "./agents-dialog.js";
 import { LISTED_MAX } from "./directory.js";
 import { peopleField } from "./people-field.js";
 import { openServerSettings } from "./settings.js";
@@ -30,6 +31,7 @@ export function directoryView(app) {
     </a></li>`,
   );
   const serverList = list(app, "Servers", serverLinks, [
+    serverInfo && iconButton("agent", "Agents", () => openAgentsDialog(app, serverInfo.id)),
     settings,
     iconButton("plus", "New server", () => newServer(app)),
   ]);
@@ -51,14 +53,15 @@ export function directoryView(app) {
  * @param {ChannelInfo} channel
  */
 function channelLink({ session, rooms }, channel) {
-  const { id, server_id, users } = channel;
+  const { id, server_id, users, agent } = channel;
   const room = rooms.get(id);
   const unread = session.memberships.get(id)?.unread ?? room?.missed ?? 0;
   const name = session.nameOf(channel);
   const others = users?.filter((user) => user !== session.username).join(", ");
-  const sign = users ? avatar(name, others || session.username) : icon(channel.private ? "lock" : "hash");
+  const sign = users ? avatar(name, agent || others || session.username) : icon(channel.private ? "lock" : "hash");
   const label = html`
     ${sign}<span class="grow clip" title=${others || nothing}>${name}</span>
+    ${agent ? agentBadge() : nothing}
     ${channel.private && !users ? html`<span class="unseen">private</span>` : nothing}${unreadBadge(unread)}`;
   return navLink(`#/chat/${server_id}/${id}`, room?.isShown ?? false, label);
 }
@@ -194,11 +197,27 @@ function newChannel({ session, directory }, server) {
  * @param {string} server
  */
 function newDirect(app, server) {
-  const field = peopleField(app.session, "User names", { required: true });
-  const body = () => html`<p class="muted">Talk to up to nine users. Other users cannot read along.</p>${field.view()}`;
-  formDialog({ title: "New direct message", verb: "Open", body }, (_, signal) =>
-    app.openDirect(server, field.users(), signal),
+  const { agents } = app.directory;
+  let agent = "";
+  const field = peopleField(app.session, "User names", { required: () => !agent });
+  /** @param {Event} event */
+  const onAgent = (event) => {
+    agent = typed(event);
+  };
+  const agentField = () => {
+    const names = (agents.all ?? []).filter(({ triggers }) => triggers?.includes("direct")).map(({ name }) => name);
+    if (names.length === 0) return nothing;
+    const options = repeat(names, String, (name) => html`<option>${name}</option>`);
+    return html`<label>Agent<select @input=${onAgent}><option value="">None</option>${options}</select></label>`;
+  };
+  const body = () => html`
+    <p class="muted">Talk to up to nine users. Other users cannot read along.</p>
+    ${field.view()}${agentField()}
+    ${agent ? html`<small>Whoever runs the agent can read the conversation. User names are optional.</small>` : nothing}`;
+  const dialog = formDialog({ title: "New direct message", verb: "Open", body }, (_, signal) =>
+    app.openDirect(server, field.users(), { agent: agent || undefined, signal }),
   );
+  agents.refresh().then(dialog.redraw);
 }
 
 /** @param {string} ids */

@@ -1,8 +1,9 @@
-// The servers, the channels of the selected one, and the agents. Frames announce only changes to the user's
+// The servers, and the channels and agents of the selected one. Frames announce only changes to the user's
 // memberships, so the lists are polled too.
 
 import { AccordError } from "../../accord.js";
 import { reason } from "../ui/format.js";
+import { Agents } from "./agents.js";
 
 /** @import { ChannelInfo, ServerInfo } from "../../accord.js" */
 
@@ -18,8 +19,6 @@ export class Directory {
   server;
   /** @type {ChannelInfo[] | undefined} */
   channels;
-  /** @type {string[] | undefined} */
-  commands;
   /** @type {string | undefined} The id of the open channel. */
   channel;
   /** Whether the selected server was deleted, or never existed. */
@@ -42,6 +41,7 @@ export class Directory {
     this.#session = session;
     this.#client = session.client;
     this.#onChange = onChange;
+    this.agents = new Agents(this.#client, undefined);
     session.poll(REFRESH_MS, () => this.#mayPoll && this.refresh());
     this.refresh();
   }
@@ -77,6 +77,7 @@ export class Directory {
     if (server === this.server) return;
     this.server = server;
     this.channels = undefined;
+    this.agents = new Agents(this.#client, server);
     this.isServerGone = false;
     this.refresh();
   }
@@ -94,10 +95,11 @@ export class Directory {
    */
   async #refresh(turn, consistency) {
     this.#mayPoll = false;
-    const [servers, channels, commands, unlisted] = await Promise.allSettled([
+    // Not awaited, because the lists must not wait for a majority.
+    if (!this.agents.all) this.agents.refresh();
+    const [servers, channels, unlisted] = await Promise.allSettled([
       this.#list("/api/servers", consistency),
       this.server ? this.#list(`/api/servers/${this.server}/channels`, consistency) : undefined,
-      this.commands ?? this.#commands(),
       this.#readUnlisted(consistency),
     ]);
     if (this.#client.state.status === "closed") return;
@@ -105,7 +107,6 @@ export class Directory {
     if (turn !== this.#latest) return this.#refreshing;
     if (servers.status === "fulfilled") this.servers = servers.value;
     if (channels.status === "fulfilled") this.channels = channels.value;
-    if (commands.status === "fulfilled") this.commands = commands.value;
     this.#unlisted = unlisted.status === "fulfilled" ? unlisted.value : undefined;
     this.isServerGone = channels.status === "rejected" && channels.reason.status === 404;
     if (this.isServerGone) this.channels = [];
@@ -153,11 +154,5 @@ export class Directory {
     const { server, channel, channels = [] } = this;
     if (!channel || channels.length < LISTED_MAX || channels.some(({ id }) => id === channel)) return undefined;
     return this.#client.request(`/api/servers/${server}/channels/${channel}?consistency=${consistency}`);
-  }
-
-  async #commands() {
-    /** @type {{commands: string[]}[]} */
-    const agents = await this.#client.request("/api/agents");
-    return agents.flatMap((agent) => agent.commands);
   }
 }

@@ -1,11 +1,13 @@
 // The agents' unfinished jobs in a channel, with the text of their answers so far.
 //
 // No frame reports that a job is queued, or that a queued job was cancelled. The list is therefore read after a join
-// and after each command, and polled while a job is unfinished. An idle channel is not polled, so it can hibernate.
+// and after each command, and polled while a job is active. A job that waits for a reply or a time is not polled, so
+// its channel can hibernate.
 
 import { redraw } from "../ui/draw.js";
+import { findLoaded } from "./copies.js";
 
-/** @import { Channel, Message } from "../../accord.js" */
+/** @import { Change, Message } from "../../accord.js" */
 /**
  * @typedef {object} Job An entry of `GET …/jobs`.
  * @property {string} id
@@ -14,12 +16,18 @@ import { redraw } from "../ui/draw.js";
  * @property {string} username
  * @property {string} message
  * @property {"pending" | "running" | "waiting" | "done" | "failed" | "cancelled"} state
+ * @property {"reply" | "time"} [waits_for]
+ * @property {number} [next_attempt_at]
+ * @property {{id: string, seq: number}} [question]
+ * @property {number} [reply_seq]
  */
 /** @typedef {{id: string, agent: string, text: string, status: string, command?: Job}} Work */
 
 /** The time between two reads. It doubles while nothing happens, because most jobs start at once. */
 const INTERVAL_MS_MIN = 400;
 const INTERVAL_MS_MAX = 3_000;
+/** Below the largest delay of a timer, which is 24 days. */
+const PARKED_MS_MAX = 86_400_000;
 const STATUS = new Map([
   ["pending", "Waiting to start…"],
   ["running", "Thinking…"],
@@ -40,9 +48,12 @@ export class Jobs {
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
   #channel;
+  #room;
 
-  /** @param {Channel} channel */
-  constructor(channel) {
+  /** @param {import("./room.js").Room} room */
+  constructor(room) {
+    const { channel } = room;
+    this.#room = room;
     this.#channel = channel;
     channel.on("state", ({ status }) => {
       if (this.#isJoined === (status === "joined")) return;
@@ -51,14 +62,7 @@ export class Jobs {
       this.#invalidate();
     });
     channel.on("message", (message) => this.#received(message));
-    channel.on("change", (change) => {
-      if (change.type !== "edited" && change.type !== "deleted") return;
-      const job = this.#listed.find(({ seq }) => seq === change.seq);
-      if (!job) return;
-      // Deleted or replaced text must not stay on the screen.
-      job.message = "";
-      this.#invalidate();
-    });
+    channel.on("change", (change) => this.#changed(change));
     channel.on("gap", () => {
       this.#listed = [];
     });
@@ -73,15 +77,35 @@ export class Jobs {
       const { id, agent, state } = command;
       const [answer, status] = [answers.get(id), STATUS.get(state)];
       answers.delete(id);
-      if (status) all.push({ id, agent, command, text: "", status, ...(answer && progress(answer)) });
+      const begun = state === "running" && command.reply_seq ? { status: "Answering…" } : undefined;
+      if (status) all.push({ id, agent, command, text: "", status, ...(answer ? progress(answer) : begun) });
     }
     // The first words can arrive before the list.
     for (const [id, answer] of answers) all.push({ id, agent: answer.agent, ...progress(answer) });
     return all.filter(({ id }) => !this.#ended.has(id));
   }
 
+  /**
+   * Returns the unfinished job whose command, question or streamed reply is this message.
+   * @param {number} seq
+   */
+  of(seq) {
+    return this.#listed.find((job) => job.seq === seq || job.question?.seq === seq || job.reply_seq === seq);
+  }
+
+  /**
+   * Returns the `seq` of each open question that an agent has asked a user.
+   * @param {string} agent
+   * @param {string} username
+   */
+  questions(agent, username) {
+    return this.#listed.flatMap((job) => (job.agent === agent && job.username === username && job.question?.seq) || []);
+  }
+
   /** @param {boolean} isShown */
   show(isShown) {
+    // A waiting job may have been cancelled in the meantime.
+    this.#isStale ||= isShown && !this.#isShown && this.#listed.length > 0;
     this.#isShown = isShown;
     this.#schedule();
   }
@@ -98,31 +122,54 @@ export class Jobs {
   }
 
   /** @param {Message} message */
-  #received({ agent, reply_to, message }) {
-    if (agent && reply_to) this.#end(reply_to);
-    else if (message.startsWith("/")) this.#invalidate();
+  #received({ agent, reply_to, message, streaming }) {
+    if (agent && reply_to && !streaming) return this.#end(reply_to);
+    const mayConcernJob = agent || reply_to || message.startsWith("/") || this.#room.info?.agent;
+    if (mayConcernJob) this.#invalidate();
+    // Any message in its thread can answer a question.
+    else if (this.#listed.some(isParked)) this.#invalidate(INTERVAL_MS_MAX);
+  }
+
+  /** @param {Change} change */
+  #changed(change) {
+    if (change.type === "trimmed" || change.type === "reaction") return;
+    const job = this.of(change.seq);
+    if (change.type === "appended") {
+      const reply = change.end ? findLoaded(this.#channel, change.seq) : undefined;
+      const id = reply?.agent ? reply.reply_to : job?.id;
+      if (id && change.end) this.#end(id);
+      else if (job && job.state !== "running") this.#invalidate();
+    } else if (job) {
+      // Deleted or replaced text must not stay on the screen.
+      if (job.seq === change.seq) job.message = "";
+      this.#invalidate();
+    }
   }
 
   /** @param {string} id */
   #end(id) {
     if (this.#isReading) this.#ended.add(id);
-    const job = this.#listed.find((other) => other.id === id);
-    if (job) job.state = "done";
+    this.#listed = this.#listed.filter((job) => job.id !== id);
     // The next job may have started, and a reply to `/cancel` ends other jobs.
     if (this.unfinished.length > 0) this.#invalidate();
   }
 
-  #invalidate() {
+  #invalidate(withinMs = INTERVAL_MS_MIN) {
     this.#isStale = true;
-    this.#intervalMs = INTERVAL_MS_MIN;
+    this.#intervalMs = Math.min(this.#intervalMs, withinMs);
     this.#schedule();
   }
 
   #schedule() {
     clearTimeout(this.#timer);
     if (!this.#isShown || !this.#isJoined || this.#isReading) return;
-    if (!this.#isStale && this.unfinished.length === 0) return;
-    this.#timer = setTimeout(() => this.#read(), this.#readAt + this.#intervalMs - performance.now());
+    const waitsMs = this.unfinished.map(({ command }) =>
+      command && isParked(command) ? Number(command.next_attempt_at) - Date.now() : 0,
+    );
+    if (this.#isStale) waitsMs.push(0);
+    if (waitsMs.length === 0) return;
+    const pauseMs = this.#readAt + this.#intervalMs - performance.now();
+    this.#timer = setTimeout(() => this.#read(), Math.max(pauseMs, Math.min(...waitsMs, PARKED_MS_MAX)));
   }
 
   async #read() {
@@ -132,7 +179,9 @@ export class Jobs {
     try {
       /** @type {Job[]} */
       const jobs = await this.#channel.request("/jobs");
-      this.#listed = jobs.map((job) => (this.#ended.has(job.id) ? { ...job, state: "done" } : job));
+      const asked = new Set(this.#listed.map(({ question }) => question?.id));
+      this.#listed = jobs.filter(({ id, state }) => STATUS.has(state) && !this.#ended.has(id));
+      for (const job of this.#listed) if (job.question && !asked.has(job.question.id)) this.#room.asked(job);
     } catch {
       // The connection's own notice explains an outage.
       this.#isStale = true;
@@ -143,6 +192,14 @@ export class Jobs {
     this.#schedule();
     redraw();
   }
+}
+
+/**
+ * Whether a job has given up its lease to wait for a reply or a time.
+ * @param {Job} job
+ */
+export function isParked({ state, waits_for }) {
+  return state === "waiting" && waits_for !== undefined;
 }
 
 /** @param {import("../../accord.js").Answer} answer */

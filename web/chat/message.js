@@ -4,9 +4,11 @@ import { guard, html, nothing, repeat } from "../ui/draw.js";
 import { counted, duration, moment, number, time } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { markdown } from "../ui/markdown.js";
-import { avatar } from "../ui/parts.js";
+import { agentBadge, avatar } from "../ui/parts.js";
 import { actionsButton, toggleReaction } from "./actions.js";
 import { editView } from "./edit.js";
+import { jobState } from "./job-view.js";
+import { isParked } from "./jobs.js";
 import { openThread } from "./navigation.js";
 
 /** @import { Message } from "../../accord.js" */
@@ -24,11 +26,15 @@ const LINE_CHARS_MAX = 200;
  */
 export function messageView(room, message, { isFirst, thread, quoted }) {
   const edit = room.edits.get(message.seq);
-  return entryView(room, message, {
-    isFirst,
+  const job = room.jobs.of(message.seq);
+  const isQuestion = job?.question?.seq === message.seq;
+  const isPaused = job && job.state !== "running";
+  return entryView(room, isPaused ? { ...message, streaming: false } : message, {
+    isFirst: isFirst || isQuestion,
+    isQuestion,
     isTarget: room.target === message.seq,
     above: [!thread && threadLink(room, message.thread), quoted && quote(room, quoted)],
-    state: stateView(room, message),
+    state: stateView(room, message, job),
     editor: edit && edit.thread === thread ? editView(room, message, edit) : undefined,
     below: [footer(room, message, thread), actionsButton(room, message, thread)],
   });
@@ -37,23 +43,26 @@ export function messageView(room, message, { isFirst, thread, quoted }) {
 /**
  * @param {Room} room
  * @param {Entry} entry
- * @param {{isFirst: boolean, state: unknown, isTarget?: boolean, above?: unknown[], editor?: unknown, below?: unknown}} parts
+ * @param {{isFirst: boolean, state: unknown, isTarget?: boolean, isQuestion?: boolean, above?: unknown[], editor?: unknown, below?: unknown}} parts
  */
-export function entryView(room, entry, { isFirst, state, isTarget, above = [], editor, below }) {
+export function entryView(room, entry, { isFirst, state, isTarget, isQuestion, above = [], editor, below }) {
   const { username, timestamp, agent, seq, streaming, edited_at } = entry;
   const author = agent ? username : room.session.names.author(entry);
   const text = entry.deleted ? html`<em class="muted">Message deleted</em>` : markdown(entry.message);
   const data = guard([entry.data], () => entry.data && dataView(entry.data));
-  const edited = edited_at && html`<small class="edited" title="Edited ${moment(edited_at)}"> (edited)</small>`;
+  // An agent's reply is edited only by a new attempt or by its final text.
+  const edited = agent
+    ? nothing
+    : edited_at && html`<small class="edited" title="Edited ${moment(edited_at)}"> (edited)</small>`;
   const body = html`
     <div class="row wrap"><div class="text markdown ${streaming ? "growing" : ""}" dir="auto">${text}${edited}</div>${state}</div>`;
   return html`
-    <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""}" data-seq=${seq ?? nothing}
-      tabindex=${seq ? -1 : nothing}>
+    <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""} ${isQuestion ? "question" : ""}"
+      data-seq=${seq ?? nothing} tabindex=${seq ? -1 : nothing}>
       ${isFirst ? avatar(author, username) : nothing}
       <div class=${isFirst ? "row" : "unseen"}>
         <strong class="clip" title=${username}>${author}</strong>
-        ${agent ? html`<span class="badge info">agent</span>` : nothing}
+        ${agent ? agentBadge() : nothing}
         <time>${time(timestamp)}</time>
       </div>
       ${above.filter(Boolean)}${editor ?? body}${data}${below}
@@ -95,11 +104,18 @@ export function quote({ session }, quoted) {
 /**
  * @param {Room} room
  * @param {Message} message
+ * @param {import("./jobs.js").Job | undefined} job The job of a command, a question or a streamed reply.
  */
-function stateView(room, { id, seq, streaming, interrupted, deleted }) {
+function stateView(room, { id, seq, streaming, interrupted, deleted }, job) {
+  if (job && isParked(job) && seq === (job.question?.seq ?? job.reply_seq ?? job.seq)) {
+    return jobState(room, { id: job.id, status: "", command: job });
+  }
   if (streaming) {
+    // The question has the buttons.
+    if (job?.question) return html`<span class="state info">Paused</span>`;
+    const status = job && job.state !== "running" ? "Waiting to continue…" : "Writing…";
     const stop = html`<button class="small" @click=${() => room.session.attempt(() => room.stop(seq))}>Stop</button>`;
-    return html`<span class="row"><span class="state info">Writing…</span>${room.mayWrite ? stop : nothing}</span>`;
+    return html`<span class="row"><span class="state info">${status}</span>${room.mayWrite ? stop : nothing}</span>`;
   }
   if (interrupted) {
     return html`<span class="state warn" title="It was stopped, or its author stopped writing">${icon("alert")}Interrupted</span>`;

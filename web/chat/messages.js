@@ -5,6 +5,7 @@ import { day, isSameDay } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { setDraft } from "./composer.js";
 import { findLoaded } from "./copies.js";
+import { jobState, needsPlaceholder } from "./job-view.js";
 import { entryView, messageView, quote, threadLink } from "./message.js";
 import { openThread } from "./navigation.js";
 
@@ -21,7 +22,7 @@ export function messagesView(room) {
   return [
     viewport.hidesOlder ? nothing : notesBetween(room, -1, excerpt ? 0 : (timeline[0]?.seq ?? Infinity)),
     committed(room, excerpt?.messages ?? timeline, viewport),
-    excerpt || viewport.hidesNewer ? nothing : uncommitted(room, timeline.at(-1)),
+    excerpt || viewport.hidesNewer ? nothing : uncommitted(room, timeline),
   ];
 }
 
@@ -35,7 +36,7 @@ export function threadMessagesView(room, { seq, view, viewport }, divider) {
   return [
     root && !viewport.hidesOlder ? [messageView(room, root, { isFirst: true, thread: seq }), divider] : nothing,
     committed(room, replies, viewport, seq, root),
-    viewport.hidesNewer ? nothing : uncommitted(room, replies.at(-1), seq),
+    viewport.hidesNewer ? nothing : uncommitted(room, replies, seq),
   ];
 }
 
@@ -99,10 +100,11 @@ function findFirstNew(room, timeline) {
 /**
  * Renders the jobs and the pending and refused messages of a pane. The channel's pane also has those of closed threads.
  * @param {Room} room
- * @param {Message | undefined} last The committed message above them.
+ * @param {readonly Message[]} messages The committed messages above them.
  * @param {number} [thread]
  */
-function uncommitted(room, last, thread) {
+function uncommitted(room, messages, thread) {
+  const last = messages.at(-1);
   /** @param {{thread?: number}} entry */
   const isHere = (entry) => (entry.thread === room.thread?.seq ? entry.thread : undefined) === thread;
   const pending = room.pending.filter(isHere).map((entry) => ({ ...entry, username: room.session.username }));
@@ -110,7 +112,7 @@ function uncommitted(room, last, thread) {
   const isAfterNote = !thread && last && notesBetween(room, last.seq, Infinity).length > 0;
   const jobs = room.jobs.unfinished
     .map((work) => ({ ...work, thread: work.command && findLoaded(room.channel, work.command.seq)?.thread }))
-    .filter(isHere);
+    .filter((work) => isHere(work) && needsPlaceholder(room, work, messages));
   /** @param {(typeof jobs)[number]} work */
   const job = (work) => {
     const { command } = work;
@@ -136,11 +138,10 @@ function uncommitted(room, last, thread) {
  * @param {import("./jobs.js").Work} work
  * @param {unknown[]} above
  */
-function working(room, { id, agent, text, status }, above) {
-  const stop = html`<button class="small" @click=${() => room.session.attempt(() => room.jobs.stop(id))}>Stop</button>`;
-  const state = html`<span class="row"><span class="state info">${status}</span>${room.mayWrite ? stop : nothing}</span>`;
-  const entry = { username: agent, agent, message: text, timestamp: Date.now(), streaming: true };
-  return entryView(room, entry, { isFirst: true, state, above });
+function working(room, work, above) {
+  const { agent, text, command } = work;
+  const entry = { username: agent, agent, message: text, timestamp: Date.now(), streaming: !command?.question };
+  return entryView(room, entry, { isFirst: true, state: jobState(room, work), above });
 }
 
 /**
@@ -149,10 +150,12 @@ function working(room, { id, agent, text, status }, above) {
  * @param {number | undefined} pane
  */
 function refused(room, entry, pane) {
-  const { message, thread } = entry.pending;
+  const { message, thread, reply_to } = entry.pending;
   const edit = () => {
     room.discard(entry);
     if (thread) openThread(room, thread);
+    const target = reply_to && room.channel.state.messages.find(({ id }) => id === reply_to);
+    if (target) room.setReplyTarget(target);
     setDraft(room, [room.draft(thread), message].filter(Boolean).join("\n"), thread);
   };
   const state = html`

@@ -8,13 +8,15 @@ const SUGGESTIONS_MAX = 6;
  * Its form must render `view` again after each input.
  * @param {import("../session.js").Session} session
  * @param {string} label
- * @param {{required?: boolean, excluded?: readonly string[]}} [options] `excluded` users are not suggested.
+ * @param {{required?: boolean | (() => boolean), excluded?: readonly string[], initial?: string[]}} [options]
+ *   `excluded` users are not suggested.
  */
-export function peopleField({ names, username }, label, { required = false, excluded = [] } = {}) {
-  let text = "";
+export function peopleField({ names, username }, label, { required = false, excluded = [], initial = [] } = {}) {
+  const isRequired = typeof required === "function" ? required : () => required;
+  let text = initial.join(", ");
   let warnedAbout = "";
   /** @type {string[]} The chosen suggestions. Only they can contain a comma. */
-  const chosen = [];
+  const chosen = [...initial];
 
   /** Returns the names in the field. The last one is still being typed, and may be empty. */
   function parse() {
@@ -60,7 +62,7 @@ export function peopleField({ names, username }, label, { required = false, excl
     return html`
       <div class="people-field stack">
         <label>${label}
-          <input ?required=${required} autocomplete="off" autocapitalize="none" spellcheck="false" .value=${text}
+          <input ?required=${isRequired()} autocomplete="off" autocapitalize="none" spellcheck="false" .value=${text}
             placeholder="Separate names with commas" @input=${onInput}>
         </label>
         ${buttons.length > 0 ? html`<div class="row wrap" role="group" aria-label="Suggestions">${buttons}</div>` : nothing}
@@ -69,7 +71,7 @@ export function peopleField({ names, username }, label, { required = false, excl
 
   function users() {
     const found = [...new Set(parse().filter(Boolean))];
-    if (required && found.length === 0) throw new Error("Enter a user name.");
+    if (isRequired() && found.length === 0) throw new Error("Enter a user name.");
     const known = names.users;
     const mistaken = found.find((name) => !known.includes(name) && known.some((user) => names.of(user) === name));
     if (mistaken && warnedAbout !== text) {

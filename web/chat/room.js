@@ -4,6 +4,7 @@ import { redraw } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
 import { forgetPending } from "../ui/storage.js";
 import { Announcer } from "./announcer.js";
+import { findLoaded } from "./copies.js";
 import { Excerpt } from "./excerpt.js";
 import { Jobs } from "./jobs.js";
 import { Keys } from "./keys.js";
@@ -68,6 +69,10 @@ export class Room {
   viewport = new Viewport(() => this.excerpt?.messages ?? this.timeline);
   /** @type {{messages?: readonly Message[], hasOlder?: boolean, timeline: Message[]}} */
   #filtered = { timeline: [] };
+  /** @type {Map<number | undefined, Pick<Message, "id" | "seq" | "username">>} By the root of the thread. */
+  #replyTargets = new Map();
+  /** The newest message that the user has replied to, or has chosen not to. */
+  #repliedUpTo = 0;
   #announcer;
   /** @type {import("../../accord.js").Presence | undefined} */
   #presence;
@@ -77,10 +82,12 @@ export class Room {
    * @param {import("../session.js").Session} session
    * @param {string} server
    * @param {string} id
+   * @param {import("./agents.js").Agents} agents Those of the server.
    * @param {Unsent} unsent
    * @param {(ms: number) => void} onAcknowledged
    */
-  constructor(session, server, id, unsent, onAcknowledged) {
+  constructor(session, server, id, agents, unsent, onAcknowledged) {
+    this.agents = agents;
     this.unsent = unsent;
     this.session = session;
     this.#onAcknowledged = onAcknowledged;
@@ -88,7 +95,7 @@ export class Room {
     this.#announcer = new Announcer(this);
     this.reading = new Reading(this);
     this.members = new Members(this);
-    this.jobs = new Jobs(this.channel);
+    this.jobs = new Jobs(this);
     this.channel.on("state", ({ pending, presence }) => {
       if (presence !== this.#presence) session.names.learnAll(presence);
       this.#presence = presence;
@@ -199,6 +206,37 @@ export class Room {
     else this.unsent.drafts.delete(thread);
   }
 
+  /** @param {Message} message */
+  setReplyTarget({ id, seq, username, thread }) {
+    this.#replyTargets.set(thread, { id, seq, username });
+  }
+
+  /**
+   * Returns the message that a draft replies to. In a conversation with an agent, that is its newest open question by
+   * default, because any other message would start a new job.
+   * @param {number | undefined} thread
+   */
+  replyTarget(thread) {
+    const chosen = this.#replyTargets.get(thread);
+    if (chosen || !this.info?.agent) return chosen;
+    return this.jobs
+      .questions(this.info.agent, this.session.username)
+      .map((seq) => findLoaded(this.channel, seq))
+      .findLast((question) => question && question.thread === thread && question.seq > this.#repliedUpTo);
+  }
+
+  /** @param {number | undefined} thread */
+  clearReplyTarget(thread) {
+    this.#repliedUpTo = Math.max(this.#repliedUpTo, this.replyTarget(thread)?.seq ?? 0);
+    this.#replyTargets.delete(thread);
+  }
+
+  /** @param {import("./jobs.js").Job} job It has a new question. */
+  asked({ username, question }) {
+    if (!question || username !== this.session.username) return;
+    this.#announcer.announce(findLoaded(this.channel, question.seq), "asks you");
+  }
+
   /** @param {number | undefined} thread */
   viewportOf(thread) {
     return thread ? this.thread?.viewport : this.viewport;
@@ -217,8 +255,10 @@ export class Room {
     const began = performance.now();
     if (!thread) this.reading.line = undefined;
     this.members.joinOnPost();
+    const replyTo = this.replyTarget(thread)?.id;
+    this.clearReplyTarget(thread);
     try {
-      const { id, hint } = await this.channel.send(text, { thread });
+      const { id, hint } = await this.channel.send(text, { thread, replyTo });
       const ms = performance.now() - began;
       this.timings = new Map([...this.timings.set(id, ms)].slice(-KEPT_MAX));
       this.#onAcknowledged(ms);
@@ -243,25 +283,24 @@ export class Room {
 
   /**
    * A guest acts as a manager only in a request without a name, so another user's message is deleted over REST.
+   * An agent's reply is first deleted by name, as the user who asked.
    * @param {Message} message
    */
   delete(message) {
     const { seq } = message;
-    return this.isOwn(message)
-      ? this.channel.delete(seq)
-      : this.channel.request(`/messages/${seq}${this.#eraQuery}`, { method: "DELETE" });
+    if (this.isOwn(message)) return this.channel.delete(seq);
+    const path = `/messages/${seq}${this.#eraQuery}`;
+    const asManager = () => this.channel.request(path, { method: "DELETE" });
+    return message.agent ? this.#orAsManager(this.channel.delete(seq), asManager) : asManager();
   }
 
   /**
-   * Stops a streamed message. A guest who may not do that by name tries as a manager.
+   * Stops a streamed message.
    * @param {number} seq
    */
   stop(seq) {
     const path = `/messages/${seq}/stop${this.#eraQuery}`;
-    return this.channel.stop(seq).catch((error) => {
-      if (error.status !== 403 || !this.session.identity.username) throw error;
-      return this.channel.request(path, { method: "POST" }).catch(() => Promise.reject(error));
-    });
+    return this.#orAsManager(this.channel.stop(seq), () => this.channel.request(path, { method: "POST" }));
   }
 
   /** @param {number} seq */
@@ -383,9 +422,22 @@ export class Room {
     return era ? `?era=${encodeURIComponent(era)}` : "";
   }
 
+  /**
+   * A guest who may not do something by name tries as a manager.
+   * @param {Promise<unknown>} byName
+   * @param {() => Promise<unknown>} asManager
+   */
+  #orAsManager(byName, asManager) {
+    return byName.catch((error) => {
+      if (error.status !== 403 || !this.session.identity.username) throw error;
+      return asManager().catch(() => Promise.reject(error));
+    });
+  }
+
   /** Drops everything that refers to a message by its `seq`. */
   #forgetHistory() {
     this.#forgetBefore(Infinity);
+    this.#repliedUpTo = 0;
     this.closeThread();
     this.find("");
     this.reading.reset();
@@ -400,6 +452,7 @@ export class Room {
       this.edits.delete(seq);
       this.unsent.drafts.set(undefined, [this.draft(), text].filter(Boolean).join("\n"));
     }
+    for (const [thread, { seq }] of this.#replyTargets) if (seq < oldest) this.#replyTargets.delete(thread);
     this.notes = this.notes.filter(({ after }) => after >= oldest - 1);
     if (Number(this.target) < oldest) this.closeExcerpt();
   }

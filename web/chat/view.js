@@ -64,7 +64,7 @@ export function chatView(app, room) {
  * @param {App} app
  * @param {Room} room
  */
-function start({ session, directory, monitor }, room) {
+function start({ session, monitor }, room) {
   const { hasOlder, status, messages } = room.channel.state;
   if (room.viewport.hidesOlder) return nothing;
   if (hasOlder) {
@@ -79,6 +79,14 @@ function start({ session, directory, monitor }, room) {
     return html`
       <h2 class="title">${room.title}</h2>
       <p class="muted">Older messages have expired. ${policy && describe(policy)}</p>`;
+  }
+  if (room.info?.agent) {
+    return html`
+      <h2 class="title">${room.title}</h2>
+      <p class="muted">
+        This is the beginning of your direct conversation with the agent ${room.info.agent}. Whoever runs the agent can
+        read it.
+      </p>`;
   }
   if (room.info?.direct) {
     return html`
@@ -96,7 +104,7 @@ function start({ session, directory, monitor }, room) {
     <h2 class="title">Welcome to ${room.title}</h2>
     <p class="muted">
       ${session.site.settings.dev && !room.info?.private ? tour : plain}
-      ${directory.commands?.length ? html`Type <code>/</code> to ask an agent.` : nothing}
+      ${room.agents.commands.length > 0 ? html`Type <code>/</code> to ask an agent.` : nothing}
     </p>`;
 }
 

@@ -4,6 +4,7 @@ import { html } from "./draw.js";
 
 const CIRCLE = "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0";
 const PATHS = {
+  agent: "M7 8h10a3 3 0 0 1 3 3v6a3 3 0 0 1-3 3H7a3 3 0 0 1-3-3v-6a3 3 0 0 1 3-3zM12 8V4M9 13v2M15 13v2",
   alert: `${CIRCLE}M12 7.5v5.5M12 16.4v.1`,
   block: `${CIRCLE}M5.7 5.7l12.6 12.6`,
   chat: "M7 4h10a3 3 0 0 1 3 3v7a3 3 0 0 1-3 3H9l-5 4V7a3 3 0 0 1 3-3z",
@@ -21,6 +22,7 @@ const PATHS = {
   more: "M4.4 12a.8 .8 0 1 0 0-.1M11.2 12a.8 .8 0 1 0 0-.1M18 12a.8 .8 0 1 0 0-.1",
   panel: "M4 5h16v14H4zM14 5v14",
   plus: "M12 5v14M5 12h14",
+  reply: "M9 6l-5 5 5 5M4 11h10a6 6 0 0 1 6 6v1",
   search: "M4 10.5a6.5 6.5 0 1 0 13 0a6.5 6.5 0 1 0-13 0M15.3 15.3L20 20",
   send: "M12 19V5M6 11l6-6 6 6",
   settings: "M4 8h8M17 8h3M4 16h3M12 16h8M12 8a2.5 2.5 0 1 0 0-.1M7 16a2.5 2.5 0 1 0 0-.1",

@@ -28,6 +28,10 @@ export function avatar(name, id = name) {
   return html`<span class="avatar hue-${hue}" aria-hidden="true">${[...name][0]?.toUpperCase()}</span>`;
 }
 
+export function agentBadge() {
+  return html`<span class="badge info">agent</span>`;
+}
+
 /** @param {number} count Nothing is shown for 0. */
 export function unreadBadge(count) {
   if (!count) return nothing;

@@ -1,0 +1,135 @@
+// The dialog in which managers list a server's agents, and choose who may run its workers.
+
+import { html, nothing, render, repeat } from "../ui/draw.js";
+import { reason } from "../ui/format.js";
+import { icon } from "../ui/icons.js";
+import { failure, iconButton } from "../ui/parts.js";
+import { confirmDeletion, createDialog, formDialog } from "../ui/prompt.js";
+import { openAgentForm } from "./agent-form.js";
+import { peopleField } from "./people-field.js";
+import { listWorkers, setWorkRight } from "./work-grants.js";
+
+/** @import { Agent } from "./agents.js" */
+
+/**
+ * @param {import("../app.js").App} app
+ * @param {string} server
+ */
+export function openAgentsDialog({ session, directory }, server) {
+  const { client, names } = session;
+  const path = `/api/servers/${server}/agents`;
+  const dialog = createDialog("Agents");
+  /** @type {Agent[] | undefined} */
+  let agents;
+  /** @type {string[] | undefined} Absent unless the user may read the server's grants. */
+  let workers;
+  let error = "";
+
+  /** @param {() => Promise<unknown>} action */
+  async function attempt(action) {
+    error = await action().then(() => "", reason);
+    draw();
+  }
+
+  function reload() {
+    directory.agents.refresh();
+    return attempt(async () => {
+      [agents, workers] = await Promise.all([client.request(path), listWorkers(client, server).catch(() => undefined)]);
+    });
+  }
+
+  /** A dialog returns the focus to its opener, so the focus first leaves a row that will be removed. */
+  const focusList = () => /** @type {HTMLElement | null} */ (dialog.querySelector("h2"))?.focus();
+
+  /** @param {string} [name] */
+  function edit(name) {
+    return attempt(async () => {
+      const current = name && (await client.request(`${path}/${name}`));
+      if (dialog.open) openAgentForm(session, path, agents ?? [], current, reload);
+    });
+  }
+
+  /** @param {string} name */
+  function remove(name) {
+    const consequence = html`
+      <p class="muted">This deletes <strong>${name}</strong> and cancels its unfinished jobs. Its messages are kept.</p>`;
+    focusList();
+    confirmDeletion("Delete this agent?", consequence, async (signal) => {
+      await client.request(`${path}/${name}`, { method: "DELETE", signal });
+      await reload();
+    });
+  }
+
+  function grant() {
+    const field = peopleField(session, "User names", { required: true, excluded: workers });
+    const body = () => html`
+      <p class="muted">They get the right <code>work</code>, and with it the context of commands in all of this server's channels.</p>
+      ${field.view()}`;
+    formDialog({ title: "Allow workers", verb: "Allow", body }, (_, signal) =>
+      setWorkRight(client, server, field.users(), true, signal).finally(reload),
+    );
+  }
+
+  /** @param {string} user */
+  function revoke(user) {
+    focusList();
+    return attempt(() => setWorkRight(client, server, [user], false).finally(reload));
+  }
+
+  /** @param {Agent} agent */
+  function agentRow({ name, kind, description, scope }) {
+    const buttons = [
+      iconButton("edit", `Edit ${name}`, () => edit(name)),
+      iconButton("trash", `Delete ${name}`, () => remove(name)),
+    ];
+    return html`
+      <li class="row">
+        <div class="grow">
+          <p class="row"><strong class="clip">${name}</strong><span class="badge">${kind}</span></p>
+          <p class="clip" title=${description}><small dir="auto">${description}</small></p>
+        </div>
+        ${scope === "server" ? buttons : html`<small>All servers</small>`}
+      </li>`;
+  }
+
+  /** @param {string} user */
+  function workerRow(user) {
+    return html`
+      <li class="row">
+        <bdi class="grow clip" title=${user}>${names.label(user)}</bdi>
+        ${iconButton("close", `Revoke work from ${user}`, () => revoke(user))}
+      </li>`;
+  }
+
+  /** @param {string[]} users */
+  function workersView(users) {
+    return html`
+      <div>
+        <div class="row"><h3 class="caption grow">Allowed to run workers</h3>${iconButton("plus", "Allow workers", grant)}</div>
+        <ul aria-label="Allowed to run workers">${repeat(users, (user) => user, workerRow)}</ul>
+        <small>So are the server's managers, and keys and tokens with the right <code>work</code>.</small>
+      </div>`;
+  }
+
+  function draw() {
+    const content = html`
+      <div class="stack">
+        <h2 tabindex="-1">Agents</h2>
+        <p class="muted">An agent replies to commands. Only the server's managers can change its agents.</p>
+        ${agents || error ? nothing : html`<p class="muted">Loading…</p>`}
+        <ul class="stack" aria-label="Agents">${repeat(agents ?? [], ({ name }) => name, agentRow)}</ul>
+        ${workers ? workersView(workers) : nothing}
+        ${failure(error)}
+        <div class="row wrap buttons">
+          <button @click=${() => dialog.close()}>Close</button>
+          <button class="primary" ?disabled=${!agents} @click=${() => edit()}>${icon("plus")}Add agent</button>
+        </div>
+      </div>`;
+    render(content, dialog);
+  }
+
+  dialog.className = "settings";
+  draw();
+  dialog.showModal();
+  reload();
+}

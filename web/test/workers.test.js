@@ -1,0 +1,245 @@
+// Agents of a server: their management, streamed replies, questions and direct conversations.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { launchBrowser } from "../../clients/js/test/support/browser.js";
+import { freePort, startCluster } from "../../clients/js/test/support/cluster.js";
+import { until } from "../../clients/js/test/support/until.js";
+import { BUILTIN_AGENT, WEB_SECTION } from "./support/dev.js";
+import {
+  act,
+  browse,
+  click,
+  committed,
+  editor,
+  gone,
+  inspect,
+  message,
+  PHONE,
+  say,
+  see,
+  signIn,
+  write,
+} from "./support/page.js";
+
+let browser;
+let cluster;
+before(async () => {
+  const url = `http://127.0.0.1:${await freePort()}/v1`;
+  const provider = `[[agent]]\nname = 'llm'\nkind = 'openai'\nmodel = 'sample'\nbase_url = '${url}'\nshared = true\n`;
+  browser = await launchBrowser();
+  cluster = await startCluster({ size: 1, tokens: true, config: WEB_SECTION + BUILTIN_AGENT + provider });
+});
+after(() => Promise.all([browser?.close(), cluster?.stop()]));
+
+const agentPath = ({ server }, name = "research") => `/api/servers/${server}/agents/${name}`;
+const placeholders = (page) => page.locator(".message:not([data-seq])", { hasText: "agent" });
+const dialog = (page, name) => page.getByRole("dialog", { name, exact: true });
+const hasText = (entry, text) => entry.locator(".text").getByText(text, { exact: true }).waitFor();
+
+async function channelWithAgent() {
+  const channel = await cluster.channel();
+  await cluster.request(
+    agentPath(channel),
+    { kind: "worker", reply: "stream", triggers: ["command", "reply", "direct"] },
+    "PUT",
+  );
+  return channel;
+}
+
+function visit({ server, id }, user, body, allow = ["read", "write"]) {
+  return browse(browser, `${cluster.urls[0]}/#/chat/${server}/${id}`, async (page) => {
+    await signIn(page, cluster.token(user, { allow }));
+    await body(page);
+  });
+}
+
+/** Claims the next job. `act` sends an action with its lease. */
+async function claim(channel) {
+  const body = { wait_ms: 1_000, lease_ms: 600_000 };
+  const job = await until("a job", () => cluster.request(`${agentPath(channel)}/claim`, body));
+  const url = `${cluster.urls[0]}/api/servers/${job.server}/channels/${job.channel}/jobs/${job.job}`;
+  const headers = { "Accord-Lease": job.lease, "Content-Type": "application/json" };
+  const act = async (action, fields) => {
+    const response = await fetch(`${url}/${action}`, { method: "POST", headers, body: JSON.stringify(fields) });
+    assert.equal(response.status, 200, await response.text());
+  };
+  return { ...job, act };
+}
+
+test("a streamed reply is one message through a new attempt, a reload and Stop, and its asker deletes it", async () => {
+  const channel = await channelWithAgent();
+  await visit(channel, "ada", async (page) => {
+    await write(page, "/research tides");
+    const first = await claim(channel);
+    await see(placeholders(page), "Thinking");
+    await first.act("append", { index: 0, text: "A false start" });
+    await hasText(message(page, 2), "A false start");
+    assert.equal(await placeholders(page).count(), 0);
+    await first.act("fail", { error: "sample failure" });
+    const second = await claim(channel);
+    await second.act("append", { index: 0, text: "The moon" });
+    await hasText(message(page, 2), "The moon");
+    await see(message(page, 2), "Writing");
+    await page.reload();
+    await hasText(message(page, 2), "The moon");
+    await second.act("append", { index: 1, text: " pulls" });
+    await hasText(message(page, 2), "The moon pulls");
+    await click(message(page, 2), "Stop");
+    await see(message(page, 2), "Interrupted");
+    assert.deepEqual(await page.locator(".text").allInnerTexts(), ["/research tides", "The moon pulls"]);
+    await act(message(page, 2), "Delete…");
+    await click(page.getByRole("dialog"), "Delete");
+    await see(message(page, 2), "Message deleted");
+  });
+});
+
+test("a question waits for its asker without polling, and a reply to the answer starts a job", async () => {
+  const channel = await channelWithAgent();
+  await cluster.post(channel, "/research refund order 7", "ada");
+  const first = await claim(channel);
+  await first.act("append", { index: 0, text: "Order 7 costs 12." });
+  await first.act("wait", { message: "Refund it?" });
+  await visit(channel, "bea", async (page) => {
+    await see(message(page, 3), "Waiting for an answer from ada");
+    assert.equal(await page.getByRole("button", { name: "Answer" }).count(), 0);
+    let reads = 0;
+    await page.clock.install();
+    await page.reload();
+    await see(message(page, 3), "Waiting for an answer from ada");
+    page.on("request", (request) => {
+      if (request.url().endsWith("/jobs")) reads++;
+    });
+    const polled = page.waitForRequest(/\/members\?/);
+    await page.clock.runFor(6_000);
+    await polled;
+    assert.ok(reads <= 1, `${reads} reads`);
+  });
+  await visit(channel, "ada", async (page) => {
+    await see(message(page, 3), "Waiting for your answer");
+    await click(message(page, 3), "Answer");
+    await page.keyboard.press("Escape");
+    await gone(page, "Replying to");
+    await click(message(page, 3), "Answer");
+    await page.keyboard.type("yes");
+    await inspect(page, "question");
+    assert.equal(await placeholders(page).count(), 0);
+    await page.keyboard.press("Enter");
+    const second = await claim(channel);
+    assert.equal(second.input.message, "yes");
+    await gone(page, "Waiting for your answer");
+    await second.act("wait", { until: Date.now() + 1_500 });
+    const third = await claim(channel);
+    await third.act("append", { index: 0, text: " Refunded." });
+    await third.act("complete", {});
+    await hasText(message(page, 2), "Order 7 costs 12. Refunded.");
+    await page.getByRole("button", { name: "Stop" }).waitFor({ state: "detached" });
+    await act(message(page, 2), "Reply");
+    await page.keyboard.type("and order 8?\n");
+    await (await claim(channel)).act("wait", { until: Date.now() + 3_600_000 });
+    await see(message(page, 5), "research continues at");
+    await click(message(page, 5), "Stop");
+    await gone(page, "research continues at");
+  });
+});
+
+test("a question in a closed thread is answered on a phone", async () => {
+  const channel = await channelWithAgent();
+  await cluster.post(channel, "root");
+  await cluster.request(`${channel.path}/messages`, { username: "ada", message: "/research this", thread: 1 });
+  await visit(channel, "ada", async (page) => {
+    await page.setViewportSize(PHONE);
+    await (await claim(channel)).act("wait", { message: "How deep?" });
+    await see(placeholders(page), "Waiting for your answer");
+    await click(placeholders(page), "Answer");
+    await see(page.getByRole("group", { name: "Replying to" }), "How deep?");
+    await inspect(page, "question-thread", [PHONE]);
+    await page.keyboard.type("very\n");
+    const { input } = await claim(channel);
+    assert.deepEqual([input.message, input.thread], ["very", 1]);
+  });
+});
+
+test("in a direct conversation with an agent, the next message answers its question", async () => {
+  const channel = await channelWithAgent();
+  await visit(channel, "ada", async (page) => {
+    await click(page, "New direct message");
+    await dialog(page, "New direct message").getByLabel("Agent").selectOption("research");
+    await click(page, "Open");
+    await see(page, "your direct conversation with the agent research");
+    await see(page.getByRole("list", { name: "Direct messages" }).getByRole("link", { name: "research" }), "agent");
+    await say(page, "Plan a trip");
+    await see(placeholders(page), "Waiting to start");
+    const first = await claim(channel);
+    await first.act("wait", { message: "Where to?" });
+    await see(page, "Replying to");
+    await inspect(page, "agent-direct");
+    await say(page, "Lisbon");
+    const second = await claim(channel);
+    assert.deepEqual([second.job, second.input.message], [first.job, "Lisbon"]);
+  });
+});
+
+test("a manager adds, edits and deletes an agent, and allows a worker", async () => {
+  const channel = await cluster.channel();
+  const grants = `/api/servers/${channel.server}/grants`;
+  await cluster.request(`${grants}/runner`, { allow: ["read"] }, "PUT");
+  const manage = async (page) => {
+    const [list, add, edit] = ["Agents", "Add an agent", "Edit research"].map((name) => dialog(page, name));
+    await editor(page).waitFor();
+    await click(page, "Agents");
+    await click(list, "Add agent");
+    await add.getByLabel("Name").fill("llm");
+    await click(add, "Add");
+    await see(add, "already exists");
+    await add.getByLabel("Name").fill("research");
+    await add.getByLabel("Description").fill("Finds <b>sources</b>.");
+    await click(add, "Add");
+    await see(list, "Finds <b>sources</b>.");
+    const added = await cluster.request(agentPath(channel));
+    assert.deepEqual([added.kind, added.reply, added.triggers], ["worker", "stream", ["command"]]);
+
+    await click(list, "Edit research");
+    await edit.getByLabel("Kind").selectOption("model");
+    await edit.getByLabel("System prompt").fill("Be brief.");
+    await edit.getByLabel("A reply to its answer").check();
+    await edit.getByText("Access").click();
+    await edit.getByLabel("Allowed callers").fill("ada, bea");
+    await edit.getByLabel("Calls per user and day").fill("5");
+    await inspect(page, "agent-form");
+    await click(edit, "Save");
+    await edit.waitFor({ state: "detached" });
+    const changes = { provider: "llm", system_prompt: "Be brief.", callers: ["ada", "bea"], calls_per_user_per_day: 5 };
+    const edited = await cluster.request(agentPath(channel));
+    assert.deepEqual(edited, { ...edited, ...changes, kind: "model", triggers: ["command", "reply"] });
+    await click(list, "Edit research");
+    await click(edit, "Save");
+    await edit.waitFor({ state: "detached" });
+    assert.deepEqual(await cluster.request(agentPath(channel)), edited);
+
+    await click(list, "Allow workers");
+    await page.keyboard.type("runner\n");
+    await dialog(page, "Allow workers").waitFor({ state: "detached" });
+    assert.deepEqual((await cluster.request(grants)).find(({ username }) => username === "runner").allow, [
+      "read",
+      "work",
+    ]);
+    await inspect(page, "agents");
+    await click(list, "Revoke work from runner");
+    await gone(list, "runner");
+    assert.deepEqual((await cluster.request(grants)).find(({ username }) => username === "runner").allow, ["read"]);
+    await click(list, "Delete research");
+    await click(dialog(page, "Delete this agent?"), "Delete");
+    await gone(list, "Finds");
+    await click(list, "Close");
+
+    // Another manager adds this one while the page is open.
+    await cluster.request(agentPath(channel, "review"), { kind: "worker", description: "Reviews code." }, "PUT");
+    await editor(page).pressSequentially("/re");
+    await see(page.getByRole("group", { name: "Commands" }), "/review");
+    assert.equal(await page.getByRole("button", { name: "/research" }).count(), 0);
+    await write(page, "/help");
+    await see(committed(page), "Reviews code.");
+  };
+  await visit(channel, "ada", manage, ["manage"]);
+});
