@@ -230,6 +230,16 @@ impl Caller {
             .try_for_each(|limit_key| count(access, act, limit_key))
     }
 
+    /// Like [`Caller::count`], but charges nothing.
+    pub fn check_rate(&self, access: &Access, act: LimitedAction) -> Result<(), Refusal> {
+        self.count(access, act)?;
+        if let Some(rates) = access.rates() {
+            self.limit_keys()
+                .for_each(|limit_key| rates.refund(act, &limit_key));
+        }
+        Ok(())
+    }
+
     /// Counts a socket or event stream against the connection limits until the returned guards are dropped.
     pub fn open_stream(&self, access: &Access) -> Result<Vec<ConnectionGuard>, Refusal> {
         let Some(rates) = access.rates() else {

@@ -19,7 +19,8 @@ use super::Agents;
 use crate::config::agents::AgentConfig;
 use crate::config::agents::AgentKind;
 
-/// The start of the stored name of a direct conversation with an agent. The agent's name follows.
+/// The start of the stored name of a direct conversation with an agent. The agent's name follows, after
+/// a second slash if it is a server's.
 const DIRECT_NAME_PREFIX: &str = "direct conversation with /";
 
 /// An agent as it applies in one server.
@@ -133,9 +134,15 @@ impl Defined<'_> {
         self.of_server.as_ref().map_or(0, |(_, it)| it.first_group)
     }
 
+    /// Returns the name to store for a direct conversation with this agent.
+    pub fn direct_name(&self) -> String {
+        let scope = if self.of_server.is_some() { "/" } else { "" };
+        format!("{DIRECT_NAME_PREFIX}{scope}{}", self.config.name)
+    }
+
     /// Returns whether a direct conversation was opened with this agent.
     pub fn is_party_to(&self, direct: &Channel) -> bool {
-        party_of(direct) == Some(&self.config.name) && direct.group >= self.first_group()
+        direct.name == self.direct_name() && direct.group >= self.first_group()
     }
 
     /// Returns whether the channel is a direct conversation of others. An unknown channel counts as one.
@@ -157,12 +164,8 @@ impl Defined<'_> {
     }
 }
 
-/// Returns the name to store for a direct conversation with an agent.
-pub fn direct_name(agent: &str) -> String {
-    format!("{DIRECT_NAME_PREFIX}{agent}")
-}
-
 /// Returns the agent with which a direct conversation was opened. Any other channel can have such a name too.
 pub fn party_of(direct: &Channel) -> Option<&str> {
-    direct.name.strip_prefix(DIRECT_NAME_PREFIX)
+    let rest = direct.name.strip_prefix(DIRECT_NAME_PREFIX)?;
+    Some(rest.trim_start_matches('/'))
 }

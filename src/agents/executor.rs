@@ -148,8 +148,7 @@ impl JobTask {
             job: job.id,
             seq: job.seq,
             user: job.username.as_str().into(),
-            since_ms: (!is_running && job.state != JobState::Paused { until_ms: 0 })
-                .then_some(job.due_ms),
+            since_ms: (!is_running).then_some(job.due_ms),
             missed: 0,
             agent,
             attempt: if is_abandoned {

@@ -334,7 +334,19 @@ async fn cancel(context: &AttemptContext<'_>, question: &AgentInput) -> Result<S
     let unreadable = |_| Failure::internal("this node could not read the channel's jobs");
     let (node, channel) = (context.node, context.channel);
     let (user, before) = (&question.command.username, question.command.seq);
-    let is_target = |job: &Job| match question.command.reply_to {
+    // A reply to a streamed answer stands for one to its command.
+    let mut target = question.command.reply_to;
+    if let Some(id) = target {
+        let replied = node
+            .find_message(channel, id, before)
+            .await
+            .map_err(unreadable)?;
+        let command = replied
+            .filter(|it| it.agent.is_some())
+            .and_then(|it| it.reply_to);
+        target = command.map(Uuid::from_bytes).or(target);
+    }
+    let is_target = |job: &Job| match target {
         Some(id) => is_about(job, id) && (context.agents.is_open || job.username == *user),
         None => job.username == *user,
     };

@@ -80,7 +80,7 @@ pub async fn list(
     Ok(json_of(&agents.iter().map(view).collect::<Vec<_>>()))
 }
 
-/// Admits every user who may read one of the server's channels.
+/// A user who may read none of the server's channels gets an empty list.
 pub async fn list_in_server(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
@@ -94,7 +94,7 @@ pub async fn list_in_server(
     {
         let visible = caller.visible_servers(&app.access).await?;
         if !matches!(visible, VisibleServers::Only(servers) if servers.contains(&id)) {
-            caller.check(&app.access, Right::Read, scope)?;
+            return Ok(json_of(&[(); 0]));
         }
     }
     ops::rules::require_scope(&app, scope).await?;

@@ -135,6 +135,9 @@ fn view(job: &Job) -> View<'_> {
         JobState::Running { node, .. } => running_on = Some(node),
         JobState::Waiting { until_ms } => next_attempt_at = Some(until_ms),
         JobState::Leased { until_ms } => lease_expires_at = Some(until_ms),
+        JobState::Paused { .. } if work.is_some_and(|it| it.input.is_some()) => {
+            next_attempt_at = Some(job.due_ms)
+        }
         JobState::Paused { .. } => {
             next_attempt_at = Some(job.due_ms);
             waits_for = Some(if question.is_some() { "reply" } else { "time" });

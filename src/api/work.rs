@@ -92,7 +92,6 @@ pub struct Fail {
 
 /// The job in the path, and the header `Accord-Lease`.
 pub struct Holder {
-    caller: Caller,
     ids: JobIds,
     lease: Option<Lease>,
 }
@@ -101,9 +100,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Holder {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        let caller = parts.extensions.get::<Caller>().cloned();
         Ok(Holder {
-            caller: caller.expect("the guard adds the caller"),
             ids: JobIds::from_request_parts(parts, state).await?,
             lease: extract::single(&parts.headers, "Accord-Lease")?.and_then(Lease::parse),
         })
@@ -118,7 +115,7 @@ impl Holder {
             )
         };
         let lease = self.lease.ok_or_else(missing)?;
-        Box::pin(ops::work::held_job(app, &self.caller, self.ids, lease)).await
+        Box::pin(ops::work::held_job(app, self.ids, lease)).await
     }
 
     async fn act(self, app: &App, action: JobAction<'_>) -> Result<Response, Problem> {

@@ -158,7 +158,11 @@ fn count(app: &App, channel: &Channel, agent: &Defined<'_>, draft: &Draft) -> Re
         let detail = format!(
             "A user can call this agent {limit} times a day; nothing was written. The count restarts at midnight UTC."
         );
-        return Err(Problem::new(DAILY_LIMIT, detail));
+        let seconds = call
+            .day_end_ms()
+            .saturating_sub(app.node.now_ms())
+            .div_ceil(1_000);
+        return Err(Problem::new(DAILY_LIMIT, detail).with_retry_after(seconds.max(1)));
     }
     if uncounted.len() >= UNCOUNTED_MAX {
         return Err(read_failed(ReadError::Busy));

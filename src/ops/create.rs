@@ -30,7 +30,6 @@ use crate::access::Caller;
 use crate::access::Refusal;
 use crate::access::rights::Scope;
 use crate::agents::Defined;
-use crate::agents::defined::direct_name;
 use crate::config::rights::Right;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
@@ -148,7 +147,7 @@ pub async fn direct(
             let name = &agent.config.name;
             (
                 keyed_id::of_direct_with_agent(server, &users, name, agent.first_group()),
-                direct_name(name),
+                agent.direct_name(),
             )
         }
         None => (keyed_id::of_direct(server, &users), DIRECT_NAME.to_owned()),

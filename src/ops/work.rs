@@ -19,7 +19,6 @@ use uuid::Uuid;
 use super::app::App;
 use super::app::Phase;
 use crate::access::Caller;
-use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::agents::Failure;
 use crate::agents::FailureKind;
@@ -99,23 +98,14 @@ pub async fn claim(
 }
 
 /// Finds the job of a lease. The caller has no other credential, so it cannot learn whether the channel exists.
-pub async fn held_job(
-    app: &App,
-    caller: &Caller,
-    ids: JobIds,
-    lease: Lease,
-) -> Result<HeldJob, Problem> {
+pub async fn held_job(app: &App, ids: JobIds, lease: Lease) -> Result<HeldJob, Problem> {
     super::agents::require_level(app).await?;
     let found = match app.node.channel(ids.server, ids.channel).await {
         Ok(channel) => app.node.held_job(&channel, ids.job, lease).await,
         Err(accord_raft::ReadError::NotFound) => Err(WriteError::Deleted.into()),
         Err(_) => Err(WriteError::NoLeader.into()),
     };
-    let held = found.map_err(problem_of);
-    if held.is_err() {
-        caller.count(&app.access, LimitedAction::Request)?;
-    }
-    let held = held?;
+    let held = found.map_err(problem_of)?;
     if claim::is_silenced(&app.node, &held) {
         let _ = app.node.cancel_job(&held.channel, ids.job).await;
         return Err(lease_lost());

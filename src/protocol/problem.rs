@@ -210,6 +210,11 @@ impl Problem {
         Problem::new(Kind::BAD_REQUEST, detail)
     }
 
+    pub fn with_retry_after(mut self, seconds: u64) -> Problem {
+        self.retry_after_s = u16::try_from(seconds).unwrap_or(u16::MAX);
+        self
+    }
+
     pub fn with_number(mut self, number: Number) -> Problem {
         self.number = Some(number);
         self

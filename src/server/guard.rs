@@ -80,7 +80,7 @@ pub enum Need {
     Manage,
     /// Requires `work`, or an anonymous client to which `anonymous_manage` applies.
     Work,
-    /// Requires no credential, because the handler checks a job's lease. Only a wrong lease is charged as a request.
+    /// Requires no credential, because the handler checks a job's lease. Only a refused action is charged as a request.
     Lease,
 }
 
@@ -145,6 +145,9 @@ pub async fn guard(
                 (problem.into_response(), caller)
             }
         };
+        if need == Need::Lease && response.status().is_client_error() {
+            let _ = caller.count(&app.access, LimitedAction::Request);
+        }
         if caller.name().is_some() {
             browsers::forbid_caching(response.headers_mut());
         }
@@ -218,7 +221,10 @@ async fn admit(
     };
     match need {
         // A job can outlast the token with which it was claimed.
-        Need::Lease => drop(head.extensions.insert(extract::MayHoldCheckpoint)),
+        Need::Lease => {
+            caller.check_rate(&app.access, act)?;
+            head.extensions.insert(extract::MayHoldCheckpoint);
+        }
         _ => {
             caller
                 .authenticate(&app.access, credential.as_deref(), act)

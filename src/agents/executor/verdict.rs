@@ -48,15 +48,13 @@ pub(super) fn of(
     let Some(worker) = agent.filter(|agent| agent.topic().is_some()) else {
         return Verdict::Run;
     };
-    // A reply makes a paused job due at no particular time. The rows then keep only the time of its creation.
-    let has_input = matches!(job.state, JobState::Paused { until_ms: 0 });
     let away_max = worker.config.kind.away_max();
     let waited_ms = u128::from(node.now_ms().saturating_sub(job.due_ms));
     match job.state {
         JobState::Running { .. } => {
             Verdict::Fail(Failure::internal("the agent has become a worker"))
         }
-        _ if !has_input && !away_max.is_zero() && waited_ms >= away_max.as_millis() => {
+        _ if !away_max.is_zero() && waited_ms >= away_max.as_millis() => {
             let unclaimed = Failure::new(FailureKind::Connect, "no worker claimed the command");
             Verdict::Fail(give_up(unclaimed, away_max))
         }

@@ -1,5 +1,6 @@
 //! Tokens, rights, limits and TLS, as clients and operators meet them.
 
+mod agents;
 mod authors;
 mod bans;
 mod browser;

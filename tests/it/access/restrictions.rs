@@ -51,6 +51,15 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("POST C/state", r#"{"set":{"a":1}}"#, "username if"),
     ("POST C/signal", r#"{"data":1}"#, "username"),
     ("DELETE C/jobs/{job}", "{}", ""),
+    ("POST C/jobs/{job}/heartbeat", "{}", "~username"),
+    ("POST C/jobs/{job}/append", r#"{"index":0,"text":"new"}"#, "~username"),
+    ("POST C/jobs/{job}/wait", r#"{"until":1}"#, "~username"),
+    ("POST C/jobs/{job}/complete", "{}", "~username"),
+    ("POST C/jobs/{job}/fail", r#"{"error":"new"}"#, "~username"),
+    ("PUT S/agents/{name}", r#"{"kind":"worker"}"#, "~username"),
+    ("DELETE S/agents/{name}", "{}", "~username"),
+    ("POST S/agents/{name}/claim", "{}", "~username"),
+    ("POST /api/agents/{name}/claim", "{}", "~username"),
     ("DELETE C/scheduled/{scheduled}", "{}", ""),
     ("PUT /api/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
     ("PUT S/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
@@ -79,9 +88,11 @@ const FRAMES: &[(&str, &str)] = &[
     (r#"{"type":"read","seq":1}"#, ""),
 ];
 
-/// The other inputs of writes in `docs/openapi.json`. None of them narrows or delays a write.
+/// The other inputs of writes in `docs/openapi.json`. None of them narrows or delays the write that carries it.
 const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api base began cluster_id data delete end entries groups id index \
-    message name peer replicas reply_to seq set streaming text thread timestamp topic zone";
+    message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
+    Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
+    system_prompt triggers until usage wait_ms";
 
 /// Returns each restriction with a value that differs from the current one. Capitalized names are headers.
 fn restrictions() -> serde_json::Map<String, Value> {

@@ -24,7 +24,9 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         _ if ["/api", "/livez", "/readyz"].contains(&path) => return None,
         "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
-        "GET" if path.ends_with("/usage") => "manage",
+        _ if has("/jobs/{job}/") => return None,
+        _ if path.ends_with("/claim") => "work",
+        "GET" if path.ends_with("/usage") || path.ends_with("{name}") => "manage",
         "GET" => "read",
         _ if has("/members/") || path.ends_with("/read") => "read",
         _ if path.ends_with("/direct") => "write",
@@ -44,6 +46,8 @@ fn needs_anonymous_manage(method: &str, path: &str) -> bool {
         "/members/{user}",
         "/read",
         "/direct",
+        "{name}",
+        "/claim",
     ]
     .iter()
     .any(|last| path.ends_with(last));
@@ -85,6 +89,7 @@ pub fn target(path: &str, channel: &ChannelRef) -> String {
         .replace("{seq}", "1")
         .replace("{key}", "up")
         .replace("{job}", NOBODY)
+        .replace("{name}", "bot")
         .replace("{*file}", "main.js")
         .replace("{node}", "1")
         .replace("{scheduled}", NOBODY)
@@ -114,7 +119,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                 let body = if path.ends_with("/direct") {
                     r#"{"users":["bea"]}"#
                 } else if method.starts_with('P') {
-                    r#"{"message":"new","seq":1}"#
+                    r#"{"message":"new","seq":1,"kind":"worker"}"#
                 } else {
                     ""
                 };
@@ -122,7 +127,11 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                     let remote = [JSON, ("x-real-ip", "203.0.113.1")];
                     assert_problem(
                         &api.send(method, &target, &remote, body).await.unwrap(),
-                        401,
+                        if needed(method, path).is_some() {
+                            401
+                        } else {
+                            400
+                        },
                     );
                 }
                 let answer = api.send(method, &target, &[JSON], body).await.unwrap();
@@ -137,7 +146,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                         [200, 202, 204, 400, 409].contains(&answer.status),
                         "{route}"
                     );
-                } else if manages && path.starts_with("/api/dev/") {
+                } else if manages && (path.starts_with("/api/dev/") || path.ends_with("/claim")) {
                     assert_eq!(answer.status, 404, "{route}");
                 } else if manages {
                     assert!((200..300).contains(&answer.status), "{route}");
@@ -154,7 +163,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
 fn no_route_answers_without_its_right() {
     run(180, async {
         let it = Guarded::start(1, &format!("public_metrics = false\n{NO_RATES}")).await;
-        let holders = ["read", "write", "manage", "impersonate", "create"]
+        let holders = ["read", "write", "manage", "impersonate", "create", "work"]
             .map(|right| (right, it.user(1, &format!("ada --allow {right}"))));
         let elsewhere = it.user(1, &format!("ada --allow manage --server {NOBODY}"));
         let banned = it.user(1, "eve --allow manage");
@@ -168,7 +177,8 @@ fn no_route_answers_without_its_right() {
             let ask = async |api: &Api| api.send(method, &target, &[JSON], body).await.unwrap();
             let anonymous = ask(&it.cluster.api(1)).await;
             let Some(needed) = needed(method, path) else {
-                assert_eq!(anonymous.status, 200);
+                // The actions of a job need only its lease.
+                assert_eq!(anonymous.status, if method == "GET" { 200 } else { 400 });
                 continue;
             };
             assert_problem(&anonymous, 401);

@@ -10,7 +10,9 @@ mod failures;
 mod later;
 mod replies;
 mod stage;
+mod streamed;
 mod streaming;
+pub mod workers;
 
 use accord_jepsen::agents::{Endpoint, Script};
 use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, Consistency, Message, wait_until};

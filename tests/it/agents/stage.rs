@@ -19,6 +19,8 @@ pub struct Stage {
 pub struct Call {
     stream: BufReader<TcpStream>,
     pub key: String,
+    /// Empty unless the request is a webhook's.
+    pub lease: String,
     pub body: String,
 }
 
@@ -36,7 +38,7 @@ impl Stage {
         let extra = format!(
             "{BUILTIN}{}\n[[agent]]\nname = 'hook'\nkind = 'webhook'\nurl = '{url}'\nsecret_file = {:?}\n\
              context_messages = 3\nbackoff_ms = 20\ntimeout_ms = 600000\n{more}",
-            openai("ask", &url, ""),
+            openai("ask", &url, "shared = true"),
             secret.path()
         );
         Stage {
@@ -68,7 +70,16 @@ impl Stage {
                 let body = String::from_utf8(body).unwrap();
                 let key = head.lines().find(|it| it.starts_with("idempotency-key"));
                 let key = key.unwrap().to_owned();
-                return Call { stream, key, body };
+                let lease = head
+                    .lines()
+                    .find_map(|it| it.strip_prefix("accord-lease: "));
+                let lease = lease.unwrap_or_default().to_owned();
+                return Call {
+                    stream,
+                    key,
+                    lease,
+                    body,
+                };
             }
         }
     }
@@ -181,7 +192,7 @@ impl Room {
         let ended = wait_until("the reply", SOON, || async {
             let jobs = self.get("/jobs").await;
             let job = jobs.as_array().unwrap().last().cloned().unwrap_or_default();
-            match job["reply_seq"].is_u64() {
+            match job["reply_seq"].is_u64() && job["state"] != "running" {
                 true => Ok(job),
                 false => Err(job.to_string()),
             }

@@ -141,6 +141,12 @@ fn page_of_scheduled(
 pub(crate) fn job(replica: &Replica, seq: u64, row: JobRow) -> Result<Job, ReadError> {
     let command = message(replica, seq)?;
     let state = state_of(&row);
+    // A job that is not waiting has been due since its creation, or since the reply that ended its wait.
+    let input = row.work.as_ref().and_then(|work| work.input);
+    let since_ms = match input.filter(|_| row.stage == Stage::Paused) {
+        Some(seq) => message(replica, seq)?.map_or(0, |reply| reply.timestamp_ms),
+        None => row.created_ms,
+    };
     Ok(Job {
         id: Uuid::from_bytes(row.id),
         seq,
@@ -151,8 +157,7 @@ pub(crate) fn job(replica: &Replica, seq: u64, row: JobRow) -> Result<Job, ReadE
         state,
         attempt: row.attempt,
         attempts_max: row.attempts_max,
-        // A job that is not waiting has been due since its creation.
-        due_ms: row.due_ms.max(row.created_ms),
+        due_ms: row.due_ms.max(since_ms),
         created_ms: row.created_ms,
         last_error: row.last_error,
         work: row.work,

@@ -196,7 +196,9 @@ impl Node {
                 question,
             } => Action::Wait {
                 checkpoint,
-                until_ms: until_ms.unwrap_or(u64::MAX).min(now_ms + WAIT_MS_MAX),
+                until_ms: until_ms
+                    .unwrap_or(u64::MAX)
+                    .clamp(now_ms, now_ms + WAIT_MS_MAX),
                 question: question.map(|question| message(question, Role::Question)),
             },
             JobAction::Complete {

@@ -72,6 +72,11 @@ impl Call {
         }
     }
 
+    #[must_use]
+    pub fn day_end_ms(&self) -> u64 {
+        (self.day + 1) * DAY_MS
+    }
+
     /// # Errors
     /// If the rows cannot be read.
     pub fn is_counted(&self, view: &dyn View) -> Result<bool, MachineError> {

@@ -49,6 +49,7 @@ pub struct Entry {
     /// The users of a direct conversation.
     #[serde(default)]
     pub users: BTreeSet<String>,
+    agent: Option<String>,
     pub retention: Option<Policy>,
     pub effective_retention: Option<Policy>,
     topic: Option<IgnoredAny>,
@@ -136,11 +137,16 @@ pub async fn assign_all(
         by_name.entry(&entry.name).or_default().1.push(entry.id);
     }
     let direct = entries.iter().filter(|entry| !entry.users.is_empty());
-    let by_users: HashMap<_, _> = direct.map(|entry| (&entry.users, entry.id)).collect();
+    let by_users: HashMap<_, _> = direct
+        .map(|entry| ((entry.users.clone(), entry.agent.clone()), entry.id))
+        .collect();
     let assign = |section: &Section| {
         let namesake = match by_name.get(section.name.as_str()) {
             _ if section.direct => by_users
-                .get(&BTreeSet::from_iter(section.users.clone()))
+                .get(&(
+                    BTreeSet::from_iter(section.users.clone()),
+                    section.agent.clone(),
+                ))
                 .copied(),
             Some((1, ids)) if ids.len() == 1 && !section.private => Some(ids[0]),
             _ => None,
@@ -184,10 +190,15 @@ pub async fn create(
 }
 
 /// Returns the direct conversation of these users, and creates it if necessary.
-async fn open_direct(nodes: &Nodes, server: Uuid, users: &[String]) -> Result<Uuid, Error> {
+async fn open_direct(nodes: &Nodes, server: Uuid, section: &Section) -> Result<Uuid, Error> {
+    let users = &section.users;
+    let mut body = json!({ "users": users });
+    if let Some(agent) = &section.agent {
+        body["agent"] = json!(agent);
+    }
     let acting = author_query(users.first().map(String::as_str));
     let path = format!("{}/{server}/direct{acting}", List::Servers.path());
-    let request = as_history(Request::write(Method::POST, path)).json(&json!({ "users": users }));
+    let request = as_history(Request::write(Method::POST, path)).json(&body);
     Ok(nodes.fetch::<Entry>(&request).await?.into_body().id)
 }
 
@@ -224,7 +235,7 @@ impl Assignment {
     pub async fn open<'a>(&self, nodes: &'a Nodes, server: Uuid) -> Result<Channel<'a>, Error> {
         let id = match self.existing {
             Some(id) => id,
-            None if self.section.direct => open_direct(nodes, server, &self.section.users).await?,
+            None if self.section.direct => open_direct(nodes, server, &self.section).await?,
             None => create(nodes, List::Channels(server), &self.name, &self.section).await?,
         };
         let channel = Channel::new(nodes, server, id);

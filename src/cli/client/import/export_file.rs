@@ -74,6 +74,8 @@ pub struct Section {
     /// The users of a direct conversation.
     #[serde(default)]
     pub users: Vec<String>,
+    /// The agent with which a direct conversation was opened.
+    pub agent: Option<String>,
     pub topic: Option<String>,
     pub data: Option<Box<RawValue>>,
     pub server_id: Option<Uuid>,

@@ -60,7 +60,9 @@ fn every_route_and_frame_treats_a_hidden_channel_like_an_unknown_one() {
                 let needs_token = name.is_empty()
                     && (method != "GET" || path.contains("/grants") || path.contains("/bans"));
                 assert!(
-                    seen.status == 404 || needs_token && seen.status == 401,
+                    seen.status == 404
+                        || path.contains("/jobs/{job}/") && seen.status == 400
+                        || needs_token && seen.status == 401,
                     "{route}: {}",
                     seen.text()
                 );

@@ -395,8 +395,12 @@ fn dispatch_jobs(
 ) -> Result<DispatchResult, ReadError> {
     let rows = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let live: Vec<_> = rows.into_iter().filter(|(_, row)| row.is_live()).collect();
+    let turns = serial_turns(timers, &live, now_ms);
+    let is_in_turn = |seq: u64, row: &JobRow| turns.get(&row.agent).is_none_or(|turn| *turn == seq);
+    // A job loses its turn when an earlier one ends its wait.
     let ids: BTreeSet<Uuid> = live
         .iter()
+        .filter(|(seq, row)| is_in_turn(*seq, row) || is_in_progress(row))
         .map(|(_, row)| Uuid::from_bytes(row.id))
         .collect();
     timers.release_ended_jobs(group.id, &ids);
@@ -406,9 +410,8 @@ fn dispatch_jobs(
     // The record has already been looked up. It is missing only briefly, while this node's directory lags.
     let channel = group.record().ok_or(ReadError::NoLeader)?;
     let mut dispatched = DispatchResult::Nothing;
-    let turns = serial_turns(timers, &live, now_ms);
     for (seq, row) in live {
-        if turns.get(&row.agent).is_some_and(|turn| *turn != seq) {
+        if !is_in_turn(seq, &row) {
             // The end of the earlier job changes the agenda, which runs this function again.
             if dispatched == DispatchResult::Nothing {
                 dispatched = DispatchResult::All;
@@ -431,7 +434,6 @@ fn dispatch_jobs(
 
 /// Returns the job whose turn it is for each serial agent: the one in progress, or else the first that is not paused.
 fn serial_turns(timers: &Timers, live: &[(u64, JobRow)], now_ms: u64) -> BTreeMap<String, u64> {
-    let is_in_progress = |row: &JobRow| matches!(row.stage, Stage::Running { .. } | Stage::Leased);
     let in_progress = live.iter().filter(|(_, row)| is_in_progress(row));
     let awake = (live.iter()).filter(|(_, row)| row.stage != Stage::Paused || row.due_ms <= now_ms);
     let mut turns = BTreeMap::new();
@@ -441,6 +443,10 @@ fn serial_turns(timers: &Timers, live: &[(u64, JobRow)], now_ms: u64) -> BTreeMa
         }
     }
     turns
+}
+
+fn is_in_progress(row: &JobRow) -> bool {
+    matches!(row.stage, Stage::Running { .. } | Stage::Leased)
 }
 
 /// Whether to offer a job to the leader's executor.

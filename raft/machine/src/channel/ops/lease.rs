@@ -100,8 +100,9 @@ impl ClaimLease {
 }
 
 impl State<'_, '_> {
-    /// Makes the message that was just added the input of the job whose question it answers, if there is one.
-    pub(super) fn answer_question(&mut self, post: &Post<'_>, thread: Option<u64>) {
+    /// Makes the message that was just added the input of the job whose question it answers. Returns whether
+    /// there is one.
+    pub(super) fn answer_question(&mut self, post: &Post<'_>, thread: Option<u64>) -> bool {
         let is_answered = |row: &JobRow| {
             let question = row.work.as_ref().and_then(|work| work.question);
             row.username == post.username
@@ -113,7 +114,9 @@ impl State<'_, '_> {
             (work.question, work.input) = (None, Some(self.head.seq));
             row.due_ms = DUE_IMMEDIATELY;
             self.agenda.jobs.set(self.rows, seq, row);
+            return true;
         }
+        false
     }
 
     /// Cancels a job, and interrupts its streamed reply. Does nothing if the job has ended.

@@ -158,16 +158,17 @@ impl Post<'_> {
         if let Some(slot) = slot {
             slot.store(state, self.id, None)?;
         }
-        if let Some(call) = call {
+        // A message that calls an agent without a command may be the answer that a job waits for.
+        let is_input = (self.reply_to.is_some() || extras.thread.is_some())
+            && (call.is_none() || !self.body.starts_with('/'))
+            && !extras.is_streaming
+            && extras.timestamp_ms.is_none()
+            && state.answer_question(self, extras.thread);
+        if let Some(call) = call.filter(|_| !is_input) {
             state
                 .agenda
                 .jobs
                 .create(state.rows, &posted, self.username, call);
-        } else if (self.reply_to.is_some() || extras.thread.is_some())
-            && !extras.is_streaming
-            && extras.timestamp_ms.is_none()
-        {
-            state.answer_question(self, extras.thread);
         }
         Ok(Ok(posted))
     }

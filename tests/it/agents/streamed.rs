@@ -1,0 +1,189 @@
+//! Models and webhooks whose replies are streamed messages, and webhooks that accept a job.
+
+use accord_jepsen::wait_until;
+use serde_json::{Value, json};
+
+use super::stage::{Call, Room, Stage};
+use super::workers::Held;
+use crate::support::{SOON, run};
+
+const STREAM: &str = "reply = 'stream'";
+
+/// Waits until the message `seq` has this text, and returns it.
+async fn until_text(room: &Room, seq: u64, text: &str) -> Value {
+    let shown = wait_until(text, SOON, || async {
+        let response = room
+            .api
+            .get(&format!("{}/{seq}", room.channel.messages()))
+            .await;
+        let message: Value = response.unwrap().json().unwrap();
+        (message["message"] == text)
+            .then(|| message.clone())
+            .ok_or(message.to_string())
+    });
+    shown.await.unwrap()
+}
+
+async fn until_state(room: &Room, state: &str, field: &str) -> Value {
+    let reached = wait_until(state, SOON, || async {
+        let job = room.get("/jobs").await[0].clone();
+        (job["state"] == state && !job[field].is_null())
+            .then(|| job.clone())
+            .ok_or(job.to_string())
+    });
+    reached.await.unwrap()
+}
+
+async fn begin_text(stage: &Stage, text: &str) -> Call {
+    let mut call = stage.call().await;
+    call.begin("text/plain").await;
+    call.write(text).await;
+    call
+}
+
+#[test]
+fn a_new_leader_restarts_the_reply_and_a_long_answer_is_whole() {
+    run(180, async {
+        let stage = Stage::new(3, STREAM).await;
+        let mut room = stage.room().await;
+        room.post(&["/hook write"]).await;
+        let _first = begin_text(&stage, "wrong").await;
+        assert_eq!(until_text(&room, 2, "wrong").await["streaming"], true);
+        let leader = room.api.leader_of(&room.channel, SOON).await.unwrap();
+        stage.cluster.kill(leader).unwrap();
+        room.api = stage.cluster.api(stage.cluster.others(leader)[0]);
+        let mut second = begin_text(&stage, "right").await;
+        until_text(&room, 2, "right").await;
+        let rest = "é".repeat(100_000);
+        second.write(&rest).await;
+        drop(second);
+        assert_eq!(until_state(&room, "done", "reply_seq").await["attempt"], 2);
+        let reply = room.reply().await;
+        assert!(reply["message"] == format!("right{rest}") && reply["streaming"].is_null());
+    });
+}
+
+#[test]
+fn stopping_keeps_the_text_and_the_asker_can_delete_it() {
+    run(120, async {
+        let stage = Stage::new(1, STREAM).await;
+        for way in ["job", "stop", "command"] {
+            let room = stage.room().await;
+            room.post(&["/hook talk"]).await;
+            let _call = begin_text(&stage, "so far").await;
+            let reply = until_text(&room, 2, "so far").await;
+            let job = reply["reply_to"].as_str().unwrap();
+            match way {
+                "job" => drop(
+                    room.send("DELETE", &format!("/jobs/{job}"), Value::Null)
+                        .await,
+                ),
+                "stop" => drop(room.send("POST", "/messages/2/stop", Value::Null).await),
+                _ => {
+                    room.post_with(json!({ "message": "/cancel", "reply_to": reply["id"] }))
+                        .await;
+                    room.reply().await;
+                }
+            }
+            assert_eq!(until_text(&room, 2, "so far").await["interrupted"], true);
+            assert_eq!(room.get("/jobs").await[0]["state"], "cancelled");
+            let by_other = format!("{}/2?username=bea", room.channel.messages());
+            assert_eq!(
+                room.api
+                    .send("DELETE", &by_other, &[], "")
+                    .await
+                    .unwrap()
+                    .status,
+                403
+            );
+            room.delete(2).await;
+        }
+    });
+}
+
+#[test]
+fn a_webhook_keeps_an_accepted_job_through_a_failover_and_a_wait() {
+    run(180, async {
+        let stage = Stage::new(3, "").await;
+        let mut room = stage.room().await;
+        room.post(&["/hook research"]).await;
+        let call = stage.call().await;
+        let (key, held) = (call.key.clone(), Held::of(call.json(), &call.lease));
+        call.respond(202, "").await;
+        until_state(&room, "running", "lease_expires_at").await;
+        let leader = room.api.leader_of(&room.channel, SOON).await.unwrap();
+        stage.cluster.kill(leader).unwrap();
+        room.api = stage.cluster.api(stage.cluster.others(leader)[0]);
+        let transacts = json!({ "message": "done", "state": { "set": { "_k": 1 } } });
+        assert_eq!(
+            held.try_act(&room.api, "complete", transacts).await.status,
+            403
+        );
+        let wait = json!({ "checkpoint": "half", "message": "Go on?" });
+        let question = held.act(&room.api, "wait", wait).await["question"].clone();
+        room.post_with(json!({ "message": "yes", "thread": question["seq"] }))
+            .await;
+
+        let call = stage.call().await;
+        assert_ne!(call.key, key);
+        assert_eq!(
+            (&call.json()["checkpoint"], &call.json()["input"]["message"]),
+            (&json!("half"), &json!("yes"))
+        );
+        // The service may finish before it has responded.
+        Held::of(call.json(), &call.lease)
+            .act(&room.api, "complete", json!({ "message": "done" }))
+            .await;
+        assert_eq!(room.reply().await["message"], "done");
+        assert_eq!(room.get("/jobs").await[0]["attempt"], 1);
+    });
+}
+
+#[test]
+fn a_servers_model_has_its_own_prompt_and_records_usage() {
+    run(120, async {
+        let stage = Stage::new(1, "").await;
+        let room = stage.room().await;
+        let target = format!("/api/servers/{}/agents/poet", room.channel.server);
+        let definition = json!({
+            "kind": "model", "provider": "ask", "system_prompt": "Rhyme.", "reply": "stream",
+            "triggers": ["command", "reply"],
+        });
+        let headers = [("content-type", "application/json")];
+        let defined = room
+            .api
+            .send("PUT", &target, &headers, definition.to_string())
+            .await;
+        assert_eq!(
+            defined.unwrap().json::<Value>().unwrap()["system_prompt"],
+            "Rhyme."
+        );
+        let mut post = json!({ "message": "/poet sky" });
+        for expected in ["/poet sky", "and sea?"] {
+            room.post_with(post).await;
+            let mut call = stage.call().await;
+            assert!(
+                call.body.contains("Rhyme.")
+                    && call.body.contains(expected)
+                    && call.body.contains("include_usage")
+            );
+            let text =
+                json!({ "choices": [{ "delta": { "content": "blue" }, "finish_reason": "stop" }] });
+            let usage =
+                json!({ "choices": [], "usage": { "prompt_tokens": 9, "completion_tokens": 1 } });
+            call.begin("text/event-stream").await;
+            call.write(&format!(
+                "data: {text}\n\ndata: {usage}\n\ndata: [DONE]\n\n"
+            ))
+            .await;
+            let reply = room.reply().await;
+            assert_eq!(reply["agent"], "poet");
+            post = json!({ "message": "and sea?", "reply_to": reply["id"] });
+        }
+        let job = until_state(&room, "done", "usage").await;
+        assert_eq!(
+            job["usage"],
+            json!({ "input_tokens": 9, "output_tokens": 1 })
+        );
+    });
+}
