@@ -43,7 +43,7 @@ help: ## List the targets and variables
 	@echo "                    -community, -distance, -gap, -overload, -retention, -timers, -users)"
 	@echo "  SUITE             the only suite to run (test): rust, sim, answers, openapi, python, install, tools, js,"
 	@echo "                    web, assistant or examples [all; with ARGS, rust]"
-	@echo "  NAME              tic-tac-toe or notes (example); ARGS passes its options"
+	@echo "  NAME              tic-tac-toe, notes or agent (example); ARGS passes its options"
 	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"
 	@echo "                    fault test options (jepsen) [random, all, 60s, 3, best]; bench-channels and"

@@ -1,4 +1,4 @@
-// The backend that both examples share. It starts a cluster, serves the page, and gives each guest a token.
+// The backend that the examples share. It starts a cluster, serves the page, and gives each guest a token.
 // A room is a channel. Pages talk to the cluster directly, so no move or edit passes through here.
 
 import { randomUUID } from "node:crypto";
@@ -60,9 +60,10 @@ export async function runApp({ example, port, folder }, { config = "", routes = 
     });
     response.end(type ? body : JSON.stringify(body));
   });
-  await started.catch(fail);
+  const { urls, backend, server } = await started.catch(fail);
   console.log(`\nOpen http://127.0.0.1:${port}/ and copy its address into a second tab.`);
   console.log("Type 1, 2 or 3 and Enter to kill or restart that node. Ctrl-C stops everything.\n");
+  return { urls, backend, server };
 
   async function start() {
     const secret = loadSecret(folder, "token.secret");
@@ -81,7 +82,7 @@ export async function runApp({ example, port, folder }, { config = "", routes = 
         : backend.createChannel(server, randomUUID()));
       return { body: { urls, server, channel, ...guestToken(secret, { server, channel, previous }) } };
     }
-    return { backend, routes: { ...files, "POST /session": enterRoom, ...routes } };
+    return { urls, backend, server, routes: { ...files, "POST /session": enterRoom, ...routes } };
   }
 }
 
@@ -121,6 +122,8 @@ async function buildPage(example) {
     alias: { yjs: "yjs", "y-protocols": "y-protocols" },
     bundle: true,
     format: "esm",
+    jsx: "automatic",
+    loader: { ".js": "jsx" },
     outdir: "/",
     write: false,
   });

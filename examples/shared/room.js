@@ -1,4 +1,4 @@
-// The part of a page that both examples share. It enters the room in the address, or creates one.
+// The part of a page that the examples share. It enters the room in the address, or creates one.
 
 import { Accord, AccordError } from "accord-client";
 
@@ -30,10 +30,10 @@ export async function enterRoom() {
   addEventListener("hashchange", () => location.reload());
   const { urls, server, channel, username } = await requestSession(location.hash.slice(1));
   history.replaceState(null, "", `#${channel}`);
-  element("invite").onclick = async () => {
+  document.getElementById("invite")?.addEventListener("click", async () => {
     await navigator.clipboard.writeText(location.href);
     element("invite").textContent = "Link copied";
-  };
+  });
   const accord = new Accord(urls, { username, token: async () => (await requestSession(channel)).token });
   accord.on("state", ({ node }) => {
     element("connection").textContent = node ? `Node ${node.id}` : "Offline";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { promisify } from "node:util";
@@ -17,12 +17,9 @@ export async function startExample(name, env = {}) {
   const folder = mkdtempSync(join(tmpdir(), "accord-example-"));
   const port = await freePort(PORTS);
   const url = `http://127.0.0.1:${port}`;
-  const child = spawn(join(import.meta.dirname, "../run"), [name, "--port", port, "--data-dir", folder], {
-    env: { ...process.env, ...env },
-  });
-  const closed = once(child, "close");
-  let output = "";
-  for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (output += text));
+  let child;
+  let closed;
+  let output;
   const printed = (text, from = 0) =>
     until(`the output "${text}"`, () => {
       assert.equal(child.exitCode, null, output);
@@ -30,6 +27,22 @@ export async function startExample(name, env = {}) {
     });
   let browser;
   const errors = [];
+
+  function start() {
+    child = spawn(join(import.meta.dirname, "../run"), [name, "--port", port, "--data-dir", folder], {
+      env: { ...process.env, ...env },
+    });
+    closed = once(child, "close");
+    output = "";
+    for (const stream of [child.stdout, child.stderr]) stream.on("data", (text) => (output += text));
+    return printed(`Open ${url}/`);
+  }
+
+  /** Types a line into the example's terminal, and waits for its result. */
+  function enter(line, result) {
+    child.stdin.write(`${line}\n`);
+    return printed(result, output.length);
+  }
 
   async function stop() {
     child.kill();
@@ -39,7 +52,7 @@ export async function startExample(name, env = {}) {
   }
 
   try {
-    await printed(`Open ${url}/`);
+    await start();
     browser = await launchBrowser();
   } catch (error) {
     await stop();
@@ -50,6 +63,16 @@ export async function startExample(name, env = {}) {
     url,
     folder,
     stop,
+    enter,
+
+    /** Kills all nodes at once, which ends the example. Then starts it with the same data. */
+    async crashAndRestart() {
+      const nodes = childrenOf(child.pid).flatMap(childrenOf);
+      assert.equal(nodes.length, 3);
+      for (const pid of nodes) process.kill(pid, "SIGKILL");
+      await closed;
+      await start();
+    },
 
     /** Opens a page as a new guest. `prepare` runs before it loads. */
     async open(t, address = url, prepare = () => {}) {
@@ -76,10 +99,7 @@ export async function startExample(name, env = {}) {
       const headers = { Authorization: `Bearer ${await operatorToken(folder)}` };
       const group = () => fetch(`${urls[0]}/api/cluster/channels/${channel}`, { headers });
       const leader = await until("a leader", async () => (await (await group()).json()).leader);
-      const toggle = (result) => {
-        child.stdin.write(`${leader}\n`);
-        return printed(`node ${leader} ${result}`, output.length);
-      };
+      const toggle = (result) => enter(leader, `node ${leader} ${result}`);
       return async () => {
         await toggle("is down");
         return () => toggle("is ready");
@@ -98,6 +118,18 @@ export async function inspect(page, name) {
     violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => `${id}: ${html}`)),
     [],
   );
+}
+
+function childrenOf(parent) {
+  const isChild = (pid) => {
+    try {
+      return readFileSync(`/proc/${pid}/status`, "utf8").includes(`\nPPid:\t${parent}\n`);
+    } catch {
+      // The process has exited.
+      return false;
+    }
+  };
+  return readdirSync("/proc").map(Number).filter(Boolean).filter(isChild);
 }
 
 async function operatorToken(folder) {

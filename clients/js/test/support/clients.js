@@ -18,6 +18,6 @@ export function joined(channel) {
 
 /** Waits until `actual()` equals `expected`. If it never does, the failure shows the difference. */
 export async function becomes(actual, expected) {
-  await until("equal values", () => isDeepStrictEqual(actual(), expected)).catch(() => {});
-  assert.deepEqual(actual(), expected);
+  await until("equal values", async () => isDeepStrictEqual(await actual(), expected)).catch(() => {});
+  assert.deepEqual(await actual(), expected);
 }

@@ -1,0 +1,172 @@
+// The AI SDK's own chat on the transport, with a real node and a worker. examples/agent adds reloads and failures.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, it } from "node:test";
+import { Chat } from "@ai-sdk/react";
+import { build } from "esbuild";
+import { AccordChatTransport } from "../ai.js";
+import { Worker } from "../worker.js";
+import { becomes, connect } from "./support/clients.js";
+import { until } from "./support/until.js";
+import { createWorld, read } from "./support/world.js";
+
+/** Each message as its role, followed by its texts and questions. */
+const summary = (messages) =>
+  messages.map(({ role, parts }) => [role, ...parts.map((part) => part.text ?? part.data)]);
+
+describe("the AI SDK's chat", () => {
+  const world = createWorld({ size: 1, auth: "allowed_origins = ['loopback']\nanonymous_manage = true" });
+
+  const define = (fields) =>
+    world.cluster.request(
+      `/api/servers/${world.channel.server}/agents/dice`,
+      { kind: "worker", reply: "stream", ...fields },
+      "PUT",
+    );
+
+  async function work(t, handler, fields) {
+    await define(fields);
+    const worker = new Worker(world.cluster.urls, { server: world.channel.server, agent: "dice" }, handler);
+    worker.on("end", () => {});
+    t.after(() => worker.stop({ graceMs: 0 }));
+  }
+
+  /** Does what a page does when it loads. */
+  async function open(t, id = world.channel.id, options = { agent: "dice" }) {
+    const accord = connect(t, world.cluster.urls, { username: "sample-a" });
+    const transport = new AccordChatTransport(accord, world.channel.server, id, options);
+    const chat = new Chat({ transport, messages: await transport.loadMessages() });
+    const shows = (...messages) => becomes(() => summary(chat.messages), messages);
+    return { chat, transport, shows };
+  }
+
+  for (const reply of ["stream", "message"]) {
+    it(`replaces the text of a failed attempt, live and resumed, with reply = ${reply}`, async (t) => {
+      const signals = new EventTarget();
+      const handler = async (job) => {
+        await job.stream(job.attempt === 1 ? "Wrong" : "Right");
+        await once(signals, "next");
+        if (job.attempt === 1) throw new Error("sample failure");
+        await job.stream(" answer");
+        return { data: job.command.data };
+      };
+      await work(t, handler, { reply });
+      await world.cluster.post(world.channel, "Not part of this chat");
+      const live = await open(t);
+      const sending = live.chat.sendMessage({ text: "Why?" }, { body: { topic: "sky" } });
+      await live.shows(["user", "Why?"], ["assistant", "Wrong"]);
+      const resumed = await open(t);
+      const resuming = resumed.chat.resumeStream();
+      for (const text of ["Wrong", "Right"]) {
+        for (const { shows } of [live, resumed]) await shows(["user", "Why?"], ["assistant", text]);
+        signals.dispatchEvent(new Event("next"));
+      }
+      await Promise.all([sending, resuming]);
+      const loaded = await open(t);
+      assert.equal(await loaded.transport.reconnectToStream(), null);
+      for (const { chat, shows } of [live, resumed, loaded]) {
+        await shows(["user", "Why?"], ["assistant", "Right answer"]);
+        assert.deepEqual([chat.status, chat.lastMessage.metadata], ["ready", { data: { topic: "sky" } }]);
+      }
+    });
+  }
+
+  it("shows a question, and sends the next message as its reply, in a direct conversation", async (t) => {
+    const handler = async (job) => {
+      await job.stream("Well.");
+      const { message } = await job.ask("Where?", { data: { kind: "path" } });
+      await job.stream(` In ${message}.`);
+    };
+    await work(t, handler, { triggers: ["direct"] });
+    const accord = connect(t, world.cluster.urls, { username: "sample-a" });
+    const { id } = await accord.openDirect(world.channel.server, [], { agent: "dice" });
+    const first = await open(t, id, {});
+    await first.chat.sendMessage({ text: "Save it" });
+    const second = await open(t, id, {});
+    const question = { text: "Where?", data: { kind: "path" } };
+    for (const { chat, shows } of [first, second]) {
+      await shows(["user", "Save it"], ["assistant", "Well.", question]);
+      await chat.resumeStream();
+      await shows(["user", "Save it"], ["assistant", "Well.", question]);
+    }
+    await second.chat.sendMessage({ text: "/tmp" });
+    const answer = ["assistant", "Well. In /tmp.", { ...question, reply: "/tmp" }];
+    for (const { shows } of [second, await open(t, id, {})])
+      await shows(["user", "Save it"], answer, ["user", "/tmp"]);
+    await first.chat.resumeStream();
+    await first.shows(["user", "Save it"], answer);
+  });
+
+  it("cancels a job that is queued, running or waiting", async (t) => {
+    await define();
+    const { chat, transport, shows } = await open(t);
+    const queued = chat.sendMessage({ text: "queued" });
+    await until("the send", () => chat.status === "submitted");
+    await Promise.all([transport.stop(), queued]);
+    await work(t, async (job) => {
+      await job.stream(job.text);
+      await (job.text === "waiting" ? job.ask("Sure?") : once(job.signal, "abort"));
+    });
+    const running = chat.sendMessage({ text: "running" });
+    await shows(["user", "queued"], ["user", "running"], ["assistant", "running"]);
+    await Promise.all([transport.stop(), running]);
+    assert.deepEqual([chat.status, chat.lastMessage.metadata], ["ready", { interrupted: true }]);
+    await chat.sendMessage({ text: "waiting" });
+    await transport.stop();
+    const jobs = await world.cluster.request(`${world.channel.path}/jobs`);
+    assert.deepEqual(
+      jobs.map(({ state }) => state),
+      ["cancelled", "cancelled", "cancelled"],
+    );
+  });
+
+  it("reports a message that it cannot send, or that no agent receives", async (t) => {
+    const { chat } = await open(t);
+    await chat.sendMessage({
+      text: "Look",
+      files: [{ type: "file", mediaType: "text/plain", url: "data:," }],
+    });
+    assert.match(chat.error.message, /only text/);
+    await chat.sendMessage({ text: "Anyone?" });
+    assert.match(chat.error.message, /No agent/);
+  });
+
+  it("runs the README's component in strict mode, and leaves the job running when it unmounts", async (t) => {
+    let finish;
+    await work(t, async (job) => {
+      await job.stream("One");
+      await new Promise((resolve) => (finish = resolve));
+      await job.stream(" two");
+    });
+    const { server, id } = world.channel;
+    const contents = `import { Accord } from "accord-client";
+      import { StrictMode } from "react";
+      import { createRoot } from "react-dom/client";
+      const accord = new Accord(${JSON.stringify(world.cluster.urls)}, { username: "sample-a" });
+      const [server, id] = ${JSON.stringify([server, id])};
+      ${read("README.md").match(/```tsx\n(.*?)```/s)[1]}
+      const root = createRoot(document.querySelector("main"));
+      window.mount = async () =>
+        root.render(<StrictMode><Assistant key={Math.random()} history={await transport.loadMessages()} /></StrictMode>);
+      mount();`;
+    const stdin = { contents, loader: "tsx", resolveDir: import.meta.dirname };
+    const { outputFiles } = await build({
+      stdin,
+      jsx: "automatic",
+      bundle: true,
+      format: "esm",
+      write: false,
+    });
+    const page = await world.tab();
+    await page.addScriptTag({ content: outputFiles[0].text, type: "module" });
+    const shows = (...texts) => becomes(() => page.locator("p").allTextContents(), texts);
+    await page.getByRole("button", { name: "Ask" }).click();
+    await shows("Roll for me", "One");
+    const old = await page.locator("section").elementHandle();
+    await page.evaluate(() => mount());
+    await old.waitForElementState("hidden");
+    finish();
+    await shows("Roll for me", "One two");
+  });
+});

@@ -1,0 +1,52 @@
+// A chat on the AI SDK's `useChat`. The transport stores it in a channel.
+
+import { useChat } from "@ai-sdk/react";
+import { AccordChatTransport } from "accord-client/ai";
+import { createRoot } from "react-dom/client";
+import { element, enterRoom } from "../shared/room.js";
+
+/** @import { AccordUIMessage } from "accord-client/ai" */
+
+const { accord, server, channel } = await enterRoom();
+const transport = new AccordChatTransport(accord, server, channel, { agent: "support" });
+createRoot(element("chat")).render(<Chat history={await transport.loadMessages()} />);
+
+/** @param {{history: AccordUIMessage[]}} props */
+function Chat({ history }) {
+  const { messages, sendMessage, status, error } = useChat({ transport, messages: history, resume: true });
+  const isBusy = status === "submitted" || status === "streaming";
+  return (
+    <>
+      <div role="log" aria-label="Conversation" aria-busy={isBusy}>
+        {messages.map((message) => (
+          <Message key={message.id} message={message} />
+        ))}
+      </div>
+      {error && <p role="alert">{error.message}</p>}
+      <form action={(form) => void sendMessage({ text: String(form.get("text")) })}>
+        <input name="text" aria-label="Message" placeholder="Refund $20 for order A7" required />
+        <button className="button" type="submit" disabled={isBusy}>
+          Send
+        </button>
+        <button className="button" type="button" disabled={!isBusy} onClick={() => transport.stop()}>
+          Stop
+        </button>
+      </form>
+    </>
+  );
+}
+
+/** @param {{message: AccordUIMessage}} props */
+function Message({ message: { role, parts, metadata } }) {
+  const text = parts.map((part) => (part.type === "text" ? part.text : "")).join("");
+  const questions = parts.filter((part) => part.type === "data-question");
+  return (
+    <article className={role}>
+      <p>{text}</p>
+      {questions.map(({ id, data }) => (
+        <blockquote key={id}>{data.text}</blockquote>
+      ))}
+      {metadata?.interrupted && <small>Stopped</small>}
+    </article>
+  );
+}
