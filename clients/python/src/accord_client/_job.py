@@ -166,7 +166,7 @@ class AsyncJob(JobFields):
             raise PermanentError(f"the result of step {name!r} is not JSON: {error}") from error
         self._checkpoint.steps[name] = step | without_none(text="".join(texts) or None)
         try:
-            await self._lease.act("heartbeat", {"checkpoint": self._checkpoint.to_json()})
+            await self._lease.save(self._checkpoint.to_json())
         except AccordError as error:
             del self._checkpoint.steps[name]
             if error.status == 413:

@@ -41,6 +41,7 @@ class Lease:
         # Without a length, the first heartbeat is sent at once to learn it.
         self._interval_s = self._length_s / _HEARTBEATS_PER_LEASE if length_ms else 0
         self._renewed_at = time.monotonic()
+        self._revision = 0
         self._turn = asyncio.Lock()
 
     @property
@@ -72,6 +73,11 @@ class Lease:
                 self._length_s = max(remaining_s, _WEBHOOK_LEASE_S)
                 interval_s = remaining_s / _HEARTBEATS_PER_LEASE
                 self._interval_s = max(interval_s, _ESTIMATED_HEARTBEAT_S_MIN)
+
+    async def save(self, checkpoint: Json) -> None:
+        # With the revision, a request that a slow node has delayed cannot replace a newer one.
+        self._revision += 1
+        await self.act("heartbeat", {"checkpoint": checkpoint, "revision": self._revision})
 
     async def keep(self) -> None:
         """Sends a heartbeat whenever no other action has renewed the lease."""
