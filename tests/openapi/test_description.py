@@ -63,7 +63,7 @@ def test_each_route_is_described_and_the_reverse():
 
 def test_the_public_routes_are_described_as_public():
     described = {route for route, operation in OPERATIONS.items() if operation.get("security") == []}
-    assert described == {route for route, need in routes().items() if need == "Nothing"}
+    assert described == {route for route, need in routes().items() if need in ("Nothing", "Lease")}
 
 
 def test_each_kind_of_problem_is_explained():
