@@ -31,7 +31,8 @@ impl Node {
     }
 
     pub fn server_agents(&self, server: [u8; 16]) -> Result<Vec<ServerAgent>, ReadError> {
-        agents::list(&self.ctx().directory_rows(), server).map_err(storage_error)
+        let directory = self.groups().directory().open_replica();
+        agents::list(&directory.ok_or(ReadError::NoLeader)?.rows, server).map_err(storage_error)
     }
 
     /// Commits the operation, and waits briefly until the other nodes have applied it.
@@ -74,13 +75,14 @@ impl Node {
 
     /// Returns whether a user of this name has a display name, a grant or a channel.
     pub fn knows_user(&self, name: &str) -> Result<bool, ReadError> {
-        let rows = self.ctx().directory_rows();
+        let directory = self.groups().directory().open_replica();
+        let rows = &directory.ok_or(ReadError::NoLeader)?.rows;
         let is_known = || -> Result<bool, accord_machine::MachineError> {
-            Ok(Profile::of(&rows, name)?.is_some()
-                || rules::of_user(&rows, name)?
+            Ok(Profile::of(rows, name)?.is_some()
+                || rules::of_user(rows, name)?
                     .iter()
                     .any(|rule| rule.rights != 0)
-                || (members::of_user(&rows, name, None, None, 1)?.iter())
+                || (members::of_user(rows, name, None, None, 1)?.iter())
                     .any(|(_, it)| it.member.is_some()))
         };
         is_known().map_err(storage_error)

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_consensus::UnopenedRows;
+use accord_consensus::SnapshotRows;
 use accord_machine::ToCommand as _;
+use accord_machine::View;
 use accord_machine::channel;
 use accord_machine::channel::Cancel;
 use accord_machine::directory;
@@ -26,6 +27,7 @@ use crate::api::JobsOf;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
+use crate::groups::group::Group;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
 use crate::rpc::format::Empty;
@@ -125,7 +127,14 @@ fn find(
             continue;
         }
         // The other replicas stand in for one that cannot be read.
-        let rows = channel::jobs(&UnopenedRows::new(store.clone(), id), 0, channel::JOBS_MAX);
+        let read = |rows: &dyn View| channel::jobs(rows, 0, channel::JOBS_MAX).ok();
+        let rows = match groups.registry.look(id, Group::open_replica).flatten() {
+            Some(replica) => read(&replica.rows),
+            None => store
+                .snapshot(id)
+                .ok()
+                .and_then(|it| read(&SnapshotRows::new(it))),
+        };
         let selected = rows.unwrap_or_default().into_iter().filter(|(_, row)| {
             let is_asker = selection.of == JobsOf::AgentOrUser && row.username == selection.name;
             row.is_live() && (is_asker || row.agent == selection.name)
