@@ -357,10 +357,14 @@ impl<'a> Holder<'a> {
         }
     }
 
-    /// Does what a node does for a request with a lease.
+    /// Does what a node does for a request with a lease. Half of the requests have passed the node's check of the
+    /// lease long ago, so only the channel's state machine can refuse them.
     async fn act(&self, action: JobAction<'_>) -> Result<(), ActError> {
         let HeldJob { channel, lease, .. } = &self.held;
-        let held = self.node.held_job(channel, self.job(), *lease).await?;
+        let held = match random() % 2 {
+            0 => self.node.held_job(channel, self.job(), *lease).await?,
+            _ => self.held.clone(),
+        };
         self.node.act(&held, action).await.map(drop)
     }
 
