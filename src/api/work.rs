@@ -29,6 +29,7 @@ use super::extract::OptionalJson;
 use super::json_of;
 use crate::access::Caller;
 use crate::access::rights::Scope;
+use crate::net::stall::Client;
 use crate::ops;
 use crate::ops::app::App;
 use crate::parse::fields::optional_data;
@@ -128,9 +129,12 @@ pub async fn claim(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
     Extension(scope): Extension<Scope>,
+    Extension(client): Extension<Arc<Client>>,
     AgentInPath(name): AgentInPath,
     OptionalJson(claim): OptionalJson<Claim>,
 ) -> Result<Response, Problem> {
+    // A worker that has gone must not take the next job.
+    let _listening = client.abort_on_half_close();
     let wait_ms = claim.wait_ms.unwrap_or(0);
     let claimed = ops::work::claim(&app, &caller, (scope, &name), wait_ms, claim.lease_ms);
     let Some((body, memory)) = Box::pin(claimed).await? else {

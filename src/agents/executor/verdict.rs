@@ -55,7 +55,8 @@ pub(super) fn of(
             Verdict::Fail(Failure::internal("the agent has become a worker"))
         }
         _ if !away_max.is_zero() && waited_ms >= away_max.as_millis() => {
-            let unclaimed = Failure::new(FailureKind::Connect, "no worker claimed the command");
+            let unclaimed =
+                Failure::permanent(FailureKind::Connect, "no worker claimed the command");
             Verdict::Fail(give_up(unclaimed, away_max))
         }
         _ => Verdict::Run,

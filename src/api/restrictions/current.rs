@@ -36,6 +36,7 @@ pub(super) async fn matches(
     let visibility = || app.access.visibility(scope).map_err(read_failed);
     Ok(match (given.restriction, target) {
         _ if value.is_null() => true,
+        (_, Target::Job) => given.is_neutral(),
         (R::Era, _) => is_era(app, scope, value).await?,
         // `*` requires that the target exists, and only a PUT creates its target.
         (R::IfMatch, _) => value == "*" && head.method != Method::PUT,

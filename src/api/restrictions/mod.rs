@@ -74,6 +74,8 @@ enum Target {
     /// A grant or a membership.
     Relation,
     Ban,
+    /// A job. Its caller has not been admitted to the channel, and must learn no current value.
+    Job,
     Other,
 }
 
@@ -91,6 +93,7 @@ impl Inputs {
             Some("direct") => Target::Direct,
             Some("{user}") if path.contains("/bans/") => Target::Ban,
             Some("{user}") => Target::Relation,
+            _ if path.contains("/jobs/{job}/") => Target::Job,
             _ => Target::Other,
         };
         Inputs { takes, target }

@@ -96,7 +96,10 @@ fn a_claim_reveals_a_direct_conversation_only_to_its_party() {
             .act(&worker, "wait", json!({ "message": "Sure?" }))
             .await;
         let answer = json!({ "message": "yes", "thread": question["question"]["seq"] });
-        ok(&ada, "POST", &own.messages(), answer).await;
+        assert_eq!(
+            send(&ada, "POST", &own.messages(), answer).await.status,
+            201
+        );
         Held::claim(&worker, &bot, HOUR_MS)
             .await
             .act(&worker, "complete", json!({ "message": "ok" }))

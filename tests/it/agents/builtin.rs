@@ -111,13 +111,15 @@ fn agents_are_listed_and_counted() {
                     "name": "accord",
                     "kind": "builtin",
                     "description": "Built in: works without any network.",
-                    "commands": ["/accord", "/help", "/summary", "/roll", "/cancel"]
+                    "commands": ["/accord", "/help", "/summary", "/roll", "/cancel"],
+                    "scope": "cluster", "reply": "message", "triggers": ["command"]
                 },
                 {
                     "name": "ask",
                     "kind": "openai",
                     "description": "Knows all.",
-                    "commands": ["/ask"]
+                    "commands": ["/ask"],
+                    "scope": "cluster", "reply": "message", "triggers": ["command"]
                 }
             ])
         );

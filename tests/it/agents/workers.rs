@@ -2,6 +2,8 @@
 
 use accord_jepsen::{Api, Cluster, ClusterOptions, Response, wait_until};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use super::stage::Room;
 use super::streaming::{Copy, until_said};
@@ -229,6 +231,29 @@ fn an_expired_lease_passes_its_checkpoint_on_and_its_text_is_erased() {
 }
 
 #[test]
+fn a_worker_that_disconnects_takes_no_job() {
+    run(120, async {
+        let cluster = cluster(1, "").await;
+        let (room, agent) = room_with_bot(&cluster, json!({})).await;
+        let mut gone = TcpStream::connect(cluster.api_addr(1)).await.unwrap();
+        let (host, body) = (cluster.api_addr(1), r#"{"wait_ms":60000}"#);
+        let request = format!(
+            "POST {agent}/claim HTTP/1.1\r\nhost: {host}\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        gone.write_all(request.as_bytes()).await.unwrap();
+        gone.shutdown().await.unwrap();
+        let closed = tokio::time::timeout(SOON, gone.read_to_end(&mut Vec::new())).await;
+        assert!(matches!(closed, Ok(Ok(0) | Err(_))), "{closed:?}");
+        room.post(&["/bot go"]).await;
+        assert_eq!(
+            Held::claim(&room.api, &agent, HOUR_MS).await.job["attempt"],
+            1
+        );
+    });
+}
+
+#[test]
 fn bad_requests_name_their_cause_and_change_nothing() {
     run(120, async {
         let cluster = cluster(1, "").await;
@@ -314,7 +339,15 @@ fn bad_requests_name_their_cause_and_change_nothing() {
         let forged = Held::of(held.job.clone(), &format!("{:0<48}", &held.lease[..16]));
         forged.assert_lost(api).await;
         let path = held.path.replace(&room.channel.channel, NOBODY);
-        Held { path, ..forged }.assert_lost(api).await;
+        let unknown = Held { path, ..forged };
+        unknown.assert_lost(api).await;
+        let with_era =
+            async |held: &Held| held.try_act(api, "heartbeat?era=x", json!({})).await.text();
+        assert_eq!(
+            with_era(&held).await,
+            with_era(&unknown).await,
+            "the channel's existence stays hidden"
+        );
         held.act(api, "wait", json!({ "until": 1 })).await;
         let held = Held::claim(api, &agent, HOUR_MS).await;
         assert_eq!(held.job["checkpoint"], 1);
