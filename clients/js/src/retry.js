@@ -17,8 +17,8 @@ export function backoffMs(failures) {
 
 /** @param {import("./error.js").AccordError} error */
 export function isTransient({ status, problem }) {
-  // These last until a user cancels something, and `/cancel` would wait behind the retries.
-  if (/too-many-(jobs|scheduled|streams)$/.test(problem)) return false;
+  // These last until a user cancels something, or until midnight. `/cancel` would wait behind the retries.
+  if (/(too-many-(jobs|scheduled|streams)|daily-limit)$/.test(problem)) return false;
   if (problem === BLOCKED || problem === RUNTIME_FAILED) return false;
   return [0, 408, 429, 500, 502, 503, 504, 507].includes(status);
 }

@@ -298,6 +298,16 @@ describe("a worker", () => {
     assert.equal((await answerOf(await cluster.post(channel, "/shared"))).message, "before after");
   });
 
+  it("refuses a send beyond the daily limit at once", async (t) => {
+    await define({ calls_per_user_per_day: 1 });
+    const accord = connect(t, cluster.urls, { token: cluster.token("sample-a") });
+    const chat = accord.channel(channel.server, channel.id);
+    // The first two calls may fall on different days.
+    const results = await Promise.allSettled([..."abc"].map((text) => chat.send(`/bot ${text}`)));
+    assert.equal(results.find(({ reason }) => reason).reason.problem, "/problems/daily-limit");
+    await chat.send("later");
+  });
+
   it("stops if its claims are refused", async (t) => {
     const refusal = (options) => work(t, () => "", options).done;
     await assert.rejects(refusal({ agent: "nobody" }), { problem: "/problems/unknown-agent" });

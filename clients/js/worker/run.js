@@ -48,6 +48,8 @@ export class Run {
   #appends;
   #attempt;
   #saved;
+  /** Orders the checkpoints. A request that has timed out can still arrive after a later one. */
+  #revision = 0;
   /** @type {Scope} */
   #root = { key: "", used: new Set(), text: "" };
   /** Whether the answer has the text of an earlier run. */
@@ -221,7 +223,8 @@ export class Run {
       const value = result === undefined ? undefined : copyJson(result);
       for (const inner of this.#saved.keys()) if (inner.startsWith(key)) this.#saved.delete(inner);
       this.#saved.set(key, { value, text: wellFormed(text) || undefined });
-      await this.#lease.act("heartbeat", { checkpoint: { saved: Object.fromEntries(this.#saved) } });
+      const checkpoint = { saved: Object.fromEntries(this.#saved) };
+      await this.#lease.act("heartbeat", { checkpoint, revision: ++this.#revision });
       return structuredClone(value);
     } catch (error) {
       this.#refused(error);
