@@ -35,6 +35,17 @@ name = "away"
 kind = "openai"
 base_url = "http://127.0.0.1:{agent_port}/v1"
 model = "none"
+shared = true
+
+[[agent]]
+name = "cluster-worker"
+kind = "worker"
+
+# The hooks claim its jobs, to get leases.
+[[agent]]
+name = "holder"
+kind = "worker"
+reply = "stream"
 
 # A busy machine must not cause a 503, which would count as a finding.
 [timing]
@@ -82,7 +93,11 @@ def running(folder):
 
 
 def post(url, **body):
-    return requests.post(url, json=body, headers={"Authorization": f"Bearer {KEY}"}, timeout=60)
+    return send("POST", url, body)
+
+
+def send(method, url, body):
+    return requests.request(method, url, json=body, headers={"Authorization": f"Bearer {KEY}"}, timeout=60)
 
 
 def free_ports():

@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from urllib.parse import parse_qs, parse_qsl, urlencode, urlsplit
@@ -18,7 +19,12 @@ SERVER = f"/api/servers/{IDS['servers']}"
 CHANNEL = f"{SERVER}/channels/{IDS['channels']}"
 SEQ_IN_PATH = re.compile(f"(?<={CHANNEL}/messages/)[0-9]{{1,19}}(?=/|$)")
 ERA_IN_QUERY = re.compile(r"(?<![^&])era=[^&]*")
+AGENT_IN_PATH = re.compile("(?<=/agents/)[a-z][a-z0-9_-]{0,31}(?=/|$)")
+JOB_IN_PATH = re.compile(f"{CHANNEL}/jobs/{UUID}(?=/)")
+LEASE = re.compile("[0-9a-fA-F]{48}")
 minted = set(IDS.values())
+# The agents that schemathesis has defined or deleted.
+written_agents = set()
 
 # These operations would delete, trim or end what the others need. They get a spare target, which is created
 # in this collection with this body.
@@ -56,6 +62,12 @@ RULES_BEYOND_SCHEMAS = [
     "The message of a transaction needs",
     "name different users",
     "A transaction needs a key",
+    "A wait needs the field",
+    "must name at least one user",
+    "so it cannot have another",
+    '"provider" is missing',
+    "only to a model",
+    "only to a worker",
     "a key can be in only one of",
     # They depend on the state, or on the clock.
     "beyond the channel's head",
@@ -69,6 +81,10 @@ RULES_BEYOND_SCHEMAS = [
     "Threads do not nest",
     "between the channel's last timestamp",
     "neither text nor data",
+    "The reply would be empty",
+    "must name an agent that has shared",
+    "is not a worker",
+    "channels have no agents",
     # Texts are judged after trimming and normalising, or by their bytes.
     "name must have 3 to 100 characters",
     "key must have 1 to 255 bytes",
@@ -108,7 +124,7 @@ RULES_BEYOND_SCHEMAS = [
 def before_call(context, case, kwargs):
     """Replaces invented ids by real ones. Malformed ids stay, and so does one in sixteen, for the 404.
 
-    Likewise, most values of `seq` and `era` are replaced.
+    Likewise, most values of `seq` and `era`, names of agents and leases are replaced.
     """
 
     def real(match):
@@ -128,6 +144,9 @@ def before_call(context, case, kwargs):
         query = ERA_IN_QUERY.sub(real_era, url.query)
         if "Membership" in case.operation.definition.raw["tags"]:
             query = as_dry_run(query)
+        path = with_lease(request, url, with_agent(case, url, path))
+        if operation_id(case).startswith("claim"):
+            prepare_claim(request, url, path)
         request.url = url._replace(path=with_spare(case, url, path), query=query).geturl()
         return request
 
@@ -143,6 +162,69 @@ def as_dry_run(query):
     return urlencode(pairs if "dry_run" in dict(pairs) else [*pairs, ("dry_run", "true")])
 
 
+def with_agent(case, url, path):
+    """Lets reads and claims find a real worker, and keeps writes away from it."""
+    given = AGENT_IN_PATH.search(path)
+    if not given:
+        return path
+    name = given[0]
+    if case.method in ("PUT", "DELETE"):
+        written_agents.add(name)
+        if name == IDS["agents"]:
+            spared.add(url.path)
+            name = "spare"
+    elif operation_id(case) == "claimClusterJob":
+        name = name if name.endswith("e") else "cluster-worker"
+    elif name not in written_agents and not name.endswith("e"):
+        name = IDS["agents"]
+    return AGENT_IN_PATH.sub(name, path, 1)
+
+
+def prepare_claim(request, url, path):
+    """Gives a claim a job to find, and shortens its wait in case there is none."""
+    agent = path.split("/")[-2]
+    if agent in ("cluster-worker", IDS["agents"]):
+        command(origin_of(url), agent)
+    with suppress(AttributeError, TypeError, ValueError):
+        body = json.loads(request.body)
+        if type(body.get("wait_ms")) is int and 0 < body["wait_ms"] <= 60_000:
+            request.prepare_body(None, None, body | {"wait_ms": 1})
+
+
+def with_lease(request, url, path):
+    """Replaces a well-formed lease, and the job in the path, by those of a real claim."""
+    lease = request.headers.get("Accord-Lease", "")
+    if not (isinstance(lease, str) and LEASE.fullmatch(lease) and JOB_IN_PATH.search(path)):
+        return path
+    if lease.endswith("e") or not (job := held_job(origin_of(url))):
+        return path
+    request.headers["Accord-Lease"] = job["lease"]
+    return JOB_IN_PATH.sub("/api/servers/{server}/channels/{channel}/jobs/{job}".format(**job), path)
+
+
+@cache
+def command(origin, agent):
+    """Starts a job in a new channel, because a channel has a limit on unfinished jobs."""
+    channel = cluster.post(f"{origin}{SERVER}/channels", name="jobs")
+    assert channel.ok, channel.text
+    messages = f"{origin}{SERVER}/channels/{channel.json()['id']}/messages"
+    return cluster.post(messages, username="asker", message=f"/{agent} hello").ok
+
+
+@cache
+def held_job(origin):
+    """Returns None if schemathesis has banned the asker or the agent."""
+    if not command.__wrapped__(origin, "holder"):
+        return None
+    claim = cluster.post(f"{origin}/api/agents/holder/claim", wait_ms=10_000, lease_ms=3_600_000)
+    assert claim.ok, claim.text
+    return claim.json() if claim.content else None
+
+
+def origin_of(url):
+    return f"{url.scheme}://{url.netloc}"
+
+
 def with_spare(case, url, path):
     """Replaces the shared target in the path by a spare, if the operation needs one."""
     operation = operation_id(case)
@@ -155,7 +237,7 @@ def with_spare(case, url, path):
     if case.method == "DELETE":
         spared.add(url.path)
     author = parse_qs(url.query).get("username", [""])[0][:255] or None
-    target = spare(f"{url.scheme}://{url.netloc}", operation, author)
+    target = spare(origin_of(url), operation, author)
     return path.replace(shared, f"{collection}/{target}", 1)
 
 
@@ -183,6 +265,10 @@ def after_call(context, case, response):
             minted.add(response.json().get("id"))
         if operation_id(case) in SPARES and case.method != "PATCH":
             spare.cache_clear()
+        if operation_id(case) in ("pauseJob", "completeJob", "failJob"):
+            held_job.cache_clear()
+        if operation_id(case).startswith("claim") and is_json:
+            command.cache_clear()
         with open("succeeded.txt", "a") as file:
             print(case.method, case.operation.path, file=file)
 

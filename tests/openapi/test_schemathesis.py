@@ -58,7 +58,10 @@ def populate(url):
     root = create(messages, username="ada", message="Hello", data={"kind": "greeting"})
     create(messages, username="ada", message="Hello again", thread=root.json()["seq"])
     scheduled = create(messages, username="ada", message="Good morning", deliver_at=tomorrow)
+    agent = cluster.send("PUT", f"{url}/api/servers/{server}/agents/server-worker", {"kind": "worker"})
+    assert agent.ok, agent.text
     return {
+        "agents": agent.json()["name"],
         "servers": server,
         "channels": channel,
         "messages": root.json()["seq"],
