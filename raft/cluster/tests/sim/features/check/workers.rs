@@ -116,7 +116,7 @@ impl Work<'_> {
         let mut endings = self.steps().filter_map(|(lease, step)| match &step.action {
             _ if !step.outcome.may_have_written() => None,
             Action::Complete(Some(text)) => Some((step, text.as_str())),
-            Action::Complete(None) => Some((step, &texts.get(&lease.attempt)?.0)),
+            Action::Complete(None) => Some((step, texts.get(&lease.attempt)?.0.as_str())),
             Action::Fail => Some((step, NOTICE)),
             _ => None,
         });
