@@ -213,7 +213,7 @@ fn workers_through_failovers_moves_and_restores() {
         ..Settings::new(181)
     };
     let kinds = [ReplaceNode, Kill, PartitionOne];
-    let episode = survives_as(&settings, &kinds, NetworkKind::Proxy, 12);
+    let episode = survives_as(&settings, &kinds, NetworkKind::Proxy, 15);
     let operations = &episode.report.figures.operations;
     for name in [
         "workers_complete",
