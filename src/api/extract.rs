@@ -145,6 +145,28 @@ impl<T: DeserializeOwned + Default + Send> FromRequest<Arc<App>> for OptionalJso
     }
 }
 
+/// Like [`OptionalJson`], but refuses a body that is not a JSON object.
+#[derive(Debug)]
+pub struct EmptyOrJson<T>(pub T);
+
+impl<T: DeserializeOwned + Default + Send> FromRequest<Arc<App>> for EmptyOrJson<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, app: &Arc<App>) -> Result<Self, Problem> {
+        let (mut head, body) = request.into_parts();
+        let bytes = read_up_to(body, body_bytes_max(app, &head.extensions)).await?;
+        if bytes.is_empty() {
+            return Ok(EmptyOrJson(T::default()));
+        }
+        if is_encoded(&head.headers) {
+            return Err(BodyError::Encoded.into());
+        }
+        let WithUnused::<T>(value, unused) = object(&bytes).map_err(BodyError::Malformed)?;
+        restrictions::check(app, &mut head, unused).await?;
+        Ok(EmptyOrJson(value))
+    }
+}
+
 pub(super) async fn optional_json<T: DeserializeOwned + Default>(
     app: &App,
     head: &mut Parts,

@@ -24,8 +24,8 @@ use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::extract;
+use super::extract::EmptyOrJson;
 use super::extract::Json;
-use super::extract::OptionalJson;
 use super::json_of;
 use crate::access::Caller;
 use crate::access::rights::Scope;
@@ -73,7 +73,7 @@ pub struct Complete {
     message: Option<String>,
     data: Option<Box<RawValue>>,
     state: Option<WithUnused<TransactionFields>>,
-    usage: Option<UsageFields>,
+    usage: Option<WithUnused<UsageFields>>,
 }
 
 /// The aliases are the names that OpenAI's API and the AI SDK use.
@@ -131,7 +131,7 @@ pub async fn claim(
     Extension(scope): Extension<Scope>,
     Extension(client): Extension<Arc<Client>>,
     AgentInPath(name): AgentInPath,
-    OptionalJson(claim): OptionalJson<Claim>,
+    EmptyOrJson(claim): EmptyOrJson<Claim>,
 ) -> Result<Response, Problem> {
     // A worker that has gone must not take the next job.
     let _listening = client.abort_on_half_close();
@@ -172,7 +172,7 @@ impl AsRef<[u8]> for Counted {
 pub async fn heartbeat(
     State(app): State<Arc<App>>,
     holder: Holder,
-    OptionalJson(body): OptionalJson<Heartbeat>,
+    EmptyOrJson(body): EmptyOrJson<Heartbeat>,
 ) -> Result<Response, Problem> {
     let checkpoint = body.checkpoint.as_deref().map(RawValue::get);
     let revision = body.revision.unwrap_or(0);
@@ -238,7 +238,7 @@ pub async fn wait(
 pub async fn complete(
     State(app): State<Arc<App>>,
     holder: Holder,
-    OptionalJson(body): OptionalJson<Complete>,
+    EmptyOrJson(body): EmptyOrJson<Complete>,
 ) -> Result<Response, Problem> {
     let data = optional_data(body.data.as_deref())?;
     let transaction = body
@@ -250,7 +250,7 @@ pub async fn complete(
         text: body.message.as_deref(),
         data: data.as_deref(),
         transaction: transaction.as_ref(),
-        usage: body.usage.map(|usage| Usage {
+        usage: body.usage.map(|WithUnused(usage, _)| Usage {
             input_tokens: usage.input_tokens.unwrap_or(0),
             output_tokens: usage.output_tokens.unwrap_or(0),
         }),

@@ -319,6 +319,8 @@ fn bad_requests_name_their_cause_and_change_nothing() {
                 413,
                 "stream",
             ),
+            ("heartbeat", json!(r#"{"checkpoint":2}"#), 400, "object"),
+            ("complete", json!({ "usage": [1, 2] }), 400, "JSON"),
             ("wait", json!({ "checkpoint": 2 }), 400, "until"),
             ("wait", json!({ "until": u64::MAX / 2 }), 400, "30 days"),
             ("complete", json!({ "message": " " }), 400, "empty"),
