@@ -288,6 +288,21 @@ describe("a worker", () => {
     assert.equal((await jobOf(command)).attempt, 1);
   });
 
+  it("gives up its lease while all nodes are down, and claims again when they return", async (t) => {
+    let runs = 0;
+    const handler = (job) => (++runs === 1 ? once(job.signal, "abort") : "recovered");
+    const worker = work(t, handler, { leaseMs: 2_000 });
+    const warnings = [];
+    worker.on("warning", (error) => warnings.push(error));
+    const command = await cluster.post(channel, "/bot");
+    await until("the handler", () => runs);
+    await Promise.all(cluster.nodes.map((node) => node.kill()));
+    await until("the end and a warning", () => worker.ends[0] && warnings[0]);
+    assert.equal(worker.ends[0].outcome, "lost");
+    await cluster.heal();
+    assert.equal((await answerOf(command)).message, "recovered");
+  });
+
   it("serves an agent of the cluster, with one whole message", async (t) => {
     const handler = async (job) => {
       await job.stream("before ");

@@ -18,6 +18,12 @@ export function joined(channel) {
 
 /** Waits until `actual()` equals `expected`. If it never does, the failure shows the difference. */
 export async function becomes(actual, expected) {
-  await until("equal values", async () => isDeepStrictEqual(await actual(), expected)).catch(() => {});
-  assert.deepEqual(await actual(), expected);
+  let last;
+  await until("equal values", async () => {
+    last = await actual();
+    return isDeepStrictEqual(last, expected);
+  }).catch(async () => {
+    last = await actual();
+  });
+  assert.deepEqual(last, expected);
 }
