@@ -24,7 +24,8 @@ export function jobState(room, { id, status, command }) {
   const stop = html`<button class="small" @click=${() => session.attempt(() => room.jobs.stop(id))}>Stop</button>`;
   return html`
     <span class="row wrap job">
-      <span class="state info">${waitText(room, command) ?? status}</span>${room.mayWrite ? [answer, stop] : nothing}
+      <span class="state info">${waitText(room, command) ?? status}</span>
+      ${room.mayWrite ? html`<span class="row">${answer}${stop}</span>` : nothing}
     </span>`;
 }
 

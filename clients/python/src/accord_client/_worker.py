@@ -52,7 +52,7 @@ class AsyncWorker(LoopBound):
     async def wait(self) -> None:
         """Waits until the worker has stopped. Raises the error if the cluster has refused it."""
         self._check_loop()
-        await asyncio.wait([self._running])
+        await asyncio.wait([self._running, self._claiming])
         if not self._claiming.cancelled():
             self._claiming.result()
 
