@@ -15,7 +15,7 @@ mod compact;
 mod ledger;
 pub(crate) mod shrink;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
@@ -42,6 +42,8 @@ pub struct Tasks {
     next: AtomicU64,
     /// The size of the reviewed data that is known to be unneeded, since [`Store::reset_garbage_bytes`].
     garbage_bytes: AtomicU64,
+    /// Whether an erasure waits for older snapshots to be dropped.
+    is_waiting: AtomicBool,
     ledger: Mutex<Ledger>,
 }
 
@@ -62,6 +64,7 @@ impl Tasks {
             run,
             next: AtomicU64::new(0),
             garbage_bytes: AtomicU64::new(0),
+            is_waiting: AtomicBool::new(false),
             ledger: Mutex::default(),
         }
     }

@@ -6,6 +6,7 @@
 //! A flush or compaction that fills the disk fails the store, so each starts only if its output fits.
 
 use std::iter;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::{Cutoff, damaged, for_each_page};
@@ -93,6 +94,11 @@ impl Store {
     /// Returns whether [`reclaim`](Self::reclaim) has any work.
     pub fn can_reclaim(&self) -> bool {
         self.core().erasure.ledger().has_emptied()
+    }
+
+    /// Returns whether an erasure waits for a snapshot to be dropped. Its holder should then finish soon.
+    pub fn is_erasure_waiting(&self) -> bool {
+        self.core().erasure.is_waiting.load(Ordering::Relaxed)
     }
 
     /// Frees the disk space of destroyed groups and of data below floors. Leaves small amounts to
@@ -276,12 +282,13 @@ fn delete_obsolete_files(core: &Core) -> Result<(), Error> {
     Ok(())
 }
 
-/// Waits until the snapshots that are open now are dropped. The longest of them belongs to a transfer to another
-/// replica, which ends when one of its chunks times out.
+/// Waits until the snapshots that are open now are dropped. The longest of them belong to a scrub, which then
+/// hurries, and to a transfer to another replica, which ends when one of its chunks times out.
 fn wait_for_older_snapshots(core: &Core) -> Result<(), Error> {
     let writes = core.engine.visible_writes();
     let mut polls = 0;
     while core.engine.has_view_before(writes) {
+        core.erasure.is_waiting.store(true, Ordering::Relaxed);
         if core.stop.wait(POLL_INTERVAL) {
             return Err(Error::Closed);
         }
@@ -290,6 +297,7 @@ fn wait_for_older_snapshots(core: &Core) -> Result<(), Error> {
             tracing::warn!("erasure is waiting for the end of a snapshot transfer");
         }
     }
+    core.erasure.is_waiting.store(false, Ordering::Relaxed);
     Ok(())
 }
 

@@ -305,8 +305,12 @@ fn erasure_removes_old_values_from_sst_files_and_recycled_segments() {
         scope.spawn(|| erase(&store));
         let chunks = snapshot.chunks(Default::default(), 1_000);
         assert!(chunks.map(Result::unwrap).count() > 1);
+        while !store.is_erasure_waiting() {
+            thread::yield_now();
+        }
         drop(snapshot);
     });
+    assert!(!store.is_erasure_waiting());
     let files = Files::read(dir.path());
     for text in old.iter().chain([&text("lost", 0)]) {
         assert_eq!(files.with(text), [] as [&Path; 0], "{text}");

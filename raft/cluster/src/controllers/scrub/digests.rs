@@ -119,10 +119,10 @@ impl Scrub {
         let (mut wanted, own): (Vec<_>, Vec<_>) = (groups.iter().zip(own))
             .filter_map(|(id, own)| Some(((id.0, Some(own.as_ref().ok()?.applied()?.index)), own)))
             .unzip();
-        let mut digests = (
-            ask(peer, wanted.clone(), is_urgent).await,
-            self.hash(own, false).await?,
-        );
+        // A snapshot delays this node's erasures, so it must not stay open until the peer has responded.
+        let (theirs, own) =
+            tokio::join!(ask(peer, wanted.clone(), is_urgent), self.hash(own, false));
+        let mut digests = (theirs, own?);
         let mut verdicts = Vec::new();
         for lead in LEADS.map(Some).into_iter().chain([None]) {
             let mut again = Vec::new();
@@ -144,20 +144,9 @@ impl Scrub {
                 break;
             }
             wanted = again;
-            let (theirs, own) = tokio::join!(
-                ask(peer, wanted.clone(), is_urgent),
-                self.pin(wanted.clone())
-            );
-            // Hash only what can be compared.
-            let needed = own?
-                .into_iter()
-                .zip(&theirs)
-                .map(|(own, theirs)| match theirs {
-                    Digest::Hash(_) => own,
-                    Digest::Elsewhere(_) | Digest::Unavailable => Err(*theirs),
-                });
-            let own = self.hash(needed.collect(), false).await?;
-            digests = (theirs, own);
+            let own = async { self.hash(self.pin(wanted.clone()).await?, false).await };
+            let (theirs, own) = tokio::join!(ask(peer, wanted.clone(), is_urgent), own);
+            digests = (theirs, own?);
         }
         Ok(verdicts)
     }

@@ -10,7 +10,7 @@ use super::Scrub;
 
 /// The work between two rests.
 const SLICE: Duration = Duration::from_millis(1);
-/// The ratio of rest to work in a periodic scrub. One that an operator waits for rests as long as it works.
+/// The ratio of rest to work in a periodic scrub. One that an operator or an erasure waits for rests as long as it works.
 const PERIODIC_FACTOR: u32 = 19;
 /// The longest rest, so that a stall of the whole process does not count as work.
 const REST_MAX: Duration = Duration::from_millis(500);
@@ -41,7 +41,8 @@ impl Pace {
         if worked < SLICE || cfg!(feature = "sim") {
             return Ok(());
         }
-        let factor = match self.is_urgent || self.scrub.is_requested() {
+        let delays_erasure = self.scrub.ctx.store.is_erasure_waiting();
+        let factor = match self.is_urgent || delays_erasure || self.scrub.is_requested() {
             true => 1,
             false => PERIODIC_FACTOR,
         };
