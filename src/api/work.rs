@@ -218,11 +218,12 @@ pub async fn wait(
             "The field \"message\" must not be blank.",
         ));
     }
-    // The minute allows for the worker's clock.
-    if body
-        .until
-        .is_some_and(|until| until > app.node.now_ms() + WAIT_MS_MAX + 60_000)
-    {
+    // The minute allows for the worker's clock. A time in seconds would otherwise end the wait at once.
+    let is_wrong = |until| {
+        until > app.node.now_ms() + WAIT_MS_MAX + 60_000
+            || (1_000_000_000..10_000_000_000).contains(&until)
+    };
+    if body.until.is_some_and(is_wrong) {
         return Err(Problem::bad_request(
             "The field \"until\" must be a time in Unix milliseconds, at most 30 days ahead.",
         ));

@@ -152,11 +152,13 @@ impl Webhook {
         let (endpoint, timeouts) = (&self.config.endpoint, &self.config.timeouts);
         let mut response = client.post(link, endpoint, timeouts, headers, body).await?;
         drop(memory);
-        if response.status == 202 && lease.is_some() && response.is_empty().await? {
-            return Ok(Attachments {
-                is_accepted: true,
-                ..Attachments::default()
-            });
+        let may_accept = response.status == 202 && lease.is_some();
+        let accepted = Attachments {
+            is_accepted: true,
+            ..Attachments::default()
+        };
+        if may_accept && response.is_empty().await? {
+            return Ok(accepted);
         }
         if let MediaType::Streamed(format) = MediaType::of(&response.media_type())? {
             let mut reader = Reader::new(format);
@@ -171,6 +173,11 @@ impl Webhook {
             return reader.finish(partial).map(|()| Attachments::default());
         }
         let body = response.read_to_end(RESPONSE_BYTES_MAX).await?;
+        // A receipt such as `{"ok":true}` is no answer.
+        let has_no_answer = |json: serde_json::Value| json.get("message").is_none();
+        if may_accept && serde_json::from_slice(&body).is_ok_and(has_no_answer) {
+            return Ok(accepted);
+        }
         let (text, data) = reply(&body)?;
         let transaction = match state_at {
             Some(state_at) => transaction(&body)?.map(|transaction| ProposedTransaction {

@@ -104,7 +104,16 @@ fn a_claim_reveals_a_direct_conversation_only_to_its_party() {
             .await
             .act(&worker, "complete", json!({ "message": "ok" }))
             .await;
-        assert_eq!(states(&it, &own).await, ["done"]);
+        say(&ada, &own, "again").await;
+        let held = Held::claim(&worker, &bot, HOUR_MS).await;
+        held.act(&worker, "wait", json!({ "message": "Sure?" }))
+            .await;
+        say(&ada, &own, "no").await;
+        let held = Held::claim(&worker, &bot, HOUR_MS).await;
+        assert_eq!(held.job["input"]["message"], "no");
+        held.act(&worker, "complete", json!({ "message": "ok" }))
+            .await;
+        assert_eq!(states(&it, &own).await, ["done", "done"]);
         say(&ada, &own, "second").await;
         assert_eq!(
             Held::claim(&worker, &bot, HOUR_MS).await.job["history"][0]["message"],

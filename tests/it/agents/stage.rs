@@ -113,10 +113,14 @@ impl Call {
     }
 
     /// Responds, and returns the body of the request.
-    pub async fn respond(mut self, status: u16, text: &str) -> String {
+    pub async fn respond(self, status: u16, text: &str) -> String {
+        self.respond_as(status, "text/plain", text).await
+    }
+
+    pub async fn respond_as(mut self, status: u16, media_type: &str, text: &str) -> String {
         let length = text.len();
         let response = format!(
-            "HTTP/1.1 {status} X\r\ncontent-type: text/plain\r\ncontent-length: {length}\r\n\r\n{text}"
+            "HTTP/1.1 {status} X\r\ncontent-type: {media_type}\r\ncontent-length: {length}\r\n\r\n{text}"
         );
         self.stream.write_all(response.as_bytes()).await.unwrap();
         self.body

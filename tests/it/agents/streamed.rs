@@ -130,6 +130,12 @@ fn a_webhook_keeps_an_accepted_job_through_a_failover_and_a_wait() {
             (&call.json()["checkpoint"], &call.json()["input"]["message"]),
             (&json!("half"), &json!("yes"))
         );
+        let held = Held::of(call.json(), &call.lease);
+        call.respond_as(202, "application/json", r#"{"ok":true}"#)
+            .await;
+        until_state(&room, "running", "lease_expires_at").await;
+        held.act(&room.api, "wait", json!({ "until": 1 })).await;
+        let call = stage.call().await;
         // The service may finish before it has responded.
         Held::of(call.json(), &call.lease)
             .act(&room.api, "complete", json!({ "message": "done" }))

@@ -323,6 +323,12 @@ fn bad_requests_name_their_cause_and_change_nothing() {
             ("complete", json!({ "usage": [1, 2] }), 400, "JSON"),
             ("wait", json!({ "checkpoint": 2 }), 400, "until"),
             ("wait", json!({ "until": u64::MAX / 2 }), 400, "30 days"),
+            (
+                "wait",
+                json!({ "until": 1_800_000_000 }),
+                400,
+                "milliseconds",
+            ),
             ("complete", json!({ "message": " " }), 400, "empty"),
             (
                 "complete",

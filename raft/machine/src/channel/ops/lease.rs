@@ -5,7 +5,7 @@
 
 use bincode::{BorrowDecode, Encode};
 
-use super::{ChannelOp, JobInput, JobRejection, Post, State};
+use super::{AgentCall, ChannelOp, JobInput, JobRejection, Post, State};
 use crate::channel::agenda::{
     DUE_IMMEDIATELY, JobRow, LEASE_MS_MAX, LeaseHash, Stage, Terms, Work,
 };
@@ -102,11 +102,28 @@ impl ClaimLease {
 impl State<'_, '_> {
     /// Makes the message that was just added the input of the job whose question it answers. Returns whether
     /// there is one.
-    pub(super) fn answer_question(&mut self, post: &Post<'_>, thread: Option<u64>) -> bool {
+    pub(super) fn answer_question(
+        &mut self,
+        post: &Post<'_>,
+        thread: Option<u64>,
+        call: Option<AgentCall<'_>>,
+    ) -> bool {
         let is_answered = |row: &JobRow| {
-            let question = row.work.as_ref().and_then(|work| work.question);
+            let Some((question, root)) = row
+                .work
+                .as_ref()
+                .and_then(|it| Some((it.question?, it.thread)))
+            else {
+                return false;
+            };
+            // Only a direct conversation with the agent calls it without a command or a reply.
+            let is_next_turn = post.reply_to.is_none()
+                && thread == root
+                && call.is_some_and(|it| it.agent == row.agent);
             row.username == post.username
-                && question.is_some_and(|it| post.reply_to == Some(it.id) || thread == Some(it.seq))
+                && (post.reply_to == Some(question.id)
+                    || thread == Some(question.seq)
+                    || is_next_turn)
         };
         if let Some((seq, mut row)) = self.agenda.jobs.find_paused(is_answered)
             && let Some(work) = &mut row.work

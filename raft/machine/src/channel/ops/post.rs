@@ -159,11 +159,11 @@ impl Post<'_> {
             slot.store(state, self.id, None)?;
         }
         // A message that calls an agent without a command may be the answer that a job waits for.
-        let is_input = (self.reply_to.is_some() || extras.thread.is_some())
+        let is_input = (self.reply_to.is_some() || extras.thread.is_some() || call.is_some())
             && (call.is_none() || !self.body.starts_with('/'))
             && !extras.is_streaming
             && extras.timestamp_ms.is_none()
-            && state.answer_question(self, extras.thread);
+            && state.answer_question(self, extras.thread, call);
         if let Some(call) = call.filter(|_| !is_input) {
             state
                 .agenda
