@@ -43,6 +43,11 @@ export function openAgentForm(session, path, agents, current, onSaved) {
   const onKind = (event) => {
     kind = typed(event);
   };
+  let isRestricted = Boolean(initial.callers);
+  /** @param {Event} event */
+  const onRestrict = ({ target }) => {
+    isRestricted = /** @type {HTMLInputElement} */ (target).checked;
+  };
   const nameField = html`
     <label>Name
       <input name="name" required maxlength="32" pattern="[a-z][a-z0-9_\\-]*" autocomplete="off" autocapitalize="none"
@@ -71,10 +76,10 @@ export function openAgentForm(session, path, agents, current, onSaved) {
     <details ?open=${Boolean(initial.callers || initial.calls_per_user_per_day !== undefined || initial.state)}>
       <summary>Access</summary>
       <div class="stack">
-        ${callers.view()}
-        <small>Without names, everyone can call it.</small>
+        <div @input=${onRestrict}>${checkbox("restricted", "on", "Only some users can call it", Boolean(initial.callers))}</div>
+        ${isRestricted ? callers.view() : nothing}
         <label>Calls per user and day
-          <input name="limit" type="number" min="1" placeholder="No limit" value=${initial.calls_per_user_per_day ?? ""}>
+          <input name="limit" type="number" min="0" placeholder="No limit" value=${initial.calls_per_user_per_day ?? ""}>
         </label>
         <div ?hidden=${kind !== "worker"}>${checkbox("state", "on", "Gets the channel's state", initial.state)}</div>
       </div>
@@ -82,7 +87,7 @@ export function openAgentForm(session, path, agents, current, onSaved) {
   const form = { title: current ? `Edit ${current.name}` : "Add an agent", verb: current ? "Save" : "Add", body };
   const dialog = formDialog(form, async (fields, signal) => {
     const name = current?.name ?? String(fields.get("name"));
-    const definition = toDefinition(fields, callers.users());
+    const definition = toDefinition(fields, isRestricted ? callers.users() : undefined);
     /** @type {Agent[]} */
     const existing = current ? [] : await client.request(path, { signal });
     if (existing.some((agent) => agent.name === name)) throw new Error("An agent with this name already exists.");
@@ -124,7 +129,7 @@ function checkbox(name, value, label, isChecked = false) {
 
 /**
  * @param {FormData} fields
- * @param {string[]} callers
+ * @param {string[] | undefined} callers An empty list admits nobody.
  */
 function toDefinition(fields, callers) {
   /** @param {string} name */
@@ -136,7 +141,7 @@ function toDefinition(fields, callers) {
     description: text("description"),
     reply: text("reply"),
     triggers,
-    callers: callers.length > 0 ? callers : undefined,
+    callers,
     calls_per_user_per_day: limit && Number(limit),
     ...(kind === "model"
       ? { provider: text("provider"), system_prompt: text("system_prompt") }

@@ -107,7 +107,7 @@ export function openAgentsDialog({ session, directory }, server) {
       <div>
         <div class="row"><h3 class="caption grow">Allowed to run workers</h3>${iconButton("plus", "Allow workers", grant)}</div>
         <ul aria-label="Allowed to run workers">${repeat(users, (user) => user, workerRow)}</ul>
-        <small>So are the server's managers, and keys and tokens with the right <code>work</code>.</small>
+        <small>The server's managers can run workers too, and so can keys and tokens with <code>work</code>.</small>
       </div>`;
   }
 

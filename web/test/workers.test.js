@@ -204,6 +204,7 @@ test("a manager adds, edits and deletes an agent, and allows a worker", async ()
     await edit.getByLabel("System prompt").fill("Be brief.");
     await edit.getByLabel("A reply to its answer").check();
     await edit.getByText("Access").click();
+    await edit.getByLabel("Only some users").check();
     await edit.getByLabel("Allowed callers").fill("ada, bea");
     await edit.getByLabel("Calls per user and day").fill("5");
     await inspect(page, "agent-form");
