@@ -95,7 +95,7 @@ function people(app, room, label, users) {
  */
 function menu(app, room, user) {
   const { session, members, info, channel } = room;
-  const isPair = info?.users?.length === 2 && !info.agent && info.users.includes(user);
+  const isPair = info?.users?.length === 2 && info.users.includes(user);
   const talk = () => session.attempt(() => app.openDirect(channel.server, [user]));
   const block = members.banned.includes(user)
     ? menuItem("block", "Unblock", () => session.attempt(() => members.change("unblock", [user])))
