@@ -12,6 +12,8 @@ use crate::channel::agenda::{
     self, DRAFT_APPENDS_MAX, JobRow, LeaseHash, Outcome, Question, Stage, Usage, WAITS_MAX, Work,
 };
 use crate::channel::message_row::Body;
+#[cfg(feature = "planted-bugs")]
+use crate::channel::planted::is_unfenced;
 use crate::channel::values::{StateRejection, Transaction};
 use crate::directory::WORK_LEVEL;
 use crate::{ApplyResult, MachineError, Operation, Text};
@@ -133,9 +135,7 @@ impl ChannelOp for Act<'_> {
         let outcome = match self.action {
             _ if is_current => or_reject!(self.run(state, &mut held)?),
             #[cfg(feature = "planted-bugs")]
-            Action::Append { text, .. }
-                if crate::channel::planted::is_unfenced() && held.row.stage == Stage::Leased =>
-            {
+            Action::Append { text, .. } if is_unfenced() && held.row.stage == Stage::Leased => {
                 let next = held.work.appends.count - held.work.appends.offset;
                 or_reject!(self.append(state, &mut held, next, text)?)
             }
