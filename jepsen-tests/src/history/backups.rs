@@ -73,6 +73,9 @@ pub struct Contents {
     pub objects: BTreeMap<String, Value>,
     /// By id.
     pub channels: BTreeMap<String, ChannelContents>,
+    /// Whether a restored cluster accepted a lease that the original had issued. None if it had no such job.
+    #[serde(default)]
+    pub accepts_old_lease: Option<bool>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
