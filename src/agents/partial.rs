@@ -17,7 +17,7 @@ pub const DELTA_BYTES_MAX: usize = 2_048;
 /// The suffix of a reply that was truncated to the message size limit.
 const TOO_LONG_MARK: &str = " …";
 /// The suffix of a reply whose generation stopped early. It warns that essential content may be missing.
-const CUT_OFF_MARK: &str = " … (cut off)";
+pub const CUT_OFF_MARK: &str = " … (cut off)";
 
 /// The output of an attempt so far.
 #[derive(Debug)]

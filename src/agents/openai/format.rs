@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::dialect::Dialect;
+use crate::agents::partial::CUT_OFF_MARK;
 use crate::agents::question::AgentInput;
 use crate::agents::question::Line;
 use crate::agents::question::conversation;
@@ -79,7 +80,12 @@ pub fn request(
     let mut has_begun = false;
     for line in &history {
         match is_own(line) {
-            true if has_begun => append_turn(&mut turns, "assistant", &line.body),
+            // A model imitates the mark if it finds that in its own turns.
+            true if has_begun => append_turn(
+                &mut turns,
+                "assistant",
+                line.body.trim_end_matches(CUT_OFF_MARK),
+            ),
             // The command of this reply is not in the history.
             true if !line.is_pinned => continue,
             _ => append_turn(&mut turns, "user", &with_author(line)),
@@ -106,7 +112,18 @@ pub fn request(
 fn command(question: &AgentInput) -> String {
     let command = &question.command;
     let is_quoted = |line: &&Line| Some(line.id) == command.reply_to;
-    let Some(quoted) = question.history.iter().find(is_quoted) else {
+    // A reply to the agent's last answer is simply the next turn. A quote would be missing from the next request, whose
+    // beginning would then miss the prompt cache.
+    let is_last_answer = |line: &Line| {
+        question.history.last() == Some(line)
+            && line.agent.as_ref() == Some(&question.agent)
+            && question
+                .history
+                .iter()
+                .any(|it| Some(it.id) == line.reply_to)
+    };
+    let quoted = question.history.iter().find(is_quoted);
+    let Some(quoted) = quoted.filter(|line| !is_last_answer(line)) else {
         return with_author(command);
     };
     let excerpt: String = quoted.body.chars().take(QUOTE_CHARS_MAX).collect();
@@ -274,6 +291,20 @@ mod tests {
         // The command goes out however small the bound is.
         let alone = said("user", &format!("{ABOUT}\n\nann: /ask why?"));
         assert_eq!(turns(&config(1, None), DIALECT, &question), [alone]);
+    }
+
+    #[test]
+    fn a_reply_to_the_last_answer_is_a_plain_turn() {
+        let mut history = vec![answer(1, 99, "hi"), answer(2, 1, "so … (cut off)")];
+        (history[0].agent, history[0].username) = (None, "ann".to_owned());
+        history[1].reply_to = Some(history[0].id);
+        let mut question = question("and then?", history);
+        question.command.reply_to = Some(question.history[1].id);
+        let turns = turns(&config(1_000, None), DIALECT, &question);
+        assert_eq!(
+            turns[1..],
+            [said("assistant", "so"), said("user", "ann: and then?")]
+        );
     }
 
     #[test]
