@@ -210,7 +210,7 @@ pub async fn wait(
     });
     if question.is_none() && body.until.is_none() {
         return Err(Problem::bad_request(
-            "A wait needs the field \"until\" or \"message\".",
+            "A wait needs the field \"until\", \"message\" or \"data\".",
         ));
     }
     if question.is_some_and(|it| it.text.trim().is_empty() && it.data.is_none()) {

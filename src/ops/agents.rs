@@ -87,7 +87,7 @@ pub async fn find<'a>(app: &'a App, scope: Scope, name: &str) -> Result<Defined<
 pub fn unknown() -> Problem {
     Problem::new(
         UNKNOWN_AGENT,
-        "There is no such agent here. The agents of cluster.toml are under /api/agents, and others under their server.",
+        "There is no such agent here. Define it with PUT, or check its scope: the agents of cluster.toml are under /api/agents, and others under their server.",
     )
 }
 
