@@ -271,10 +271,17 @@ async fn reply_to_user(
     let Some((id, reply)) = page.messages.pop().and_then(|it| Some((it.reply_to?, it))) else {
         return Ok(None);
     };
-    let question = node
-        .find_message(channel, Uuid::from_bytes(id), seq)
-        .await?;
-    Ok(question.filter(|it| it.username == user).map(|_| reply))
+    let id = Uuid::from_bytes(id);
+    let is_of_user = match node.find_message(channel, id, seq).await? {
+        Some(question) => question.username == user,
+        // Retention removes a command before its reply. The job still names the asker.
+        None if reply.agent.is_some() => {
+            let job = node.job(channel, id, Consistency::Stale).await?;
+            job.is_some_and(|job| job.username == user)
+        }
+        None => false,
+    };
+    Ok(is_of_user.then_some(reply))
 }
 
 impl From<ChangeRejection> for Problem {

@@ -96,6 +96,9 @@ fn stopping_keeps_the_text_and_the_asker_can_delete_it() {
                     .status,
                 403
             );
+            if way == "job" {
+                room.trim(1, 2).await;
+            }
             room.delete(2).await;
         }
     });
