@@ -24,8 +24,8 @@ use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::extract;
+use super::extract::EmptyOrJson;
 use super::extract::Json;
-use super::extract::OptionalJson;
 use super::json_of;
 use crate::access::Caller;
 use crate::access::rights::Scope;
@@ -73,7 +73,7 @@ pub struct Complete {
     message: Option<String>,
     data: Option<Box<RawValue>>,
     state: Option<WithUnused<TransactionFields>>,
-    usage: Option<UsageFields>,
+    usage: Option<WithUnused<UsageFields>>,
 }
 
 /// The aliases are the names that OpenAI's API and the AI SDK use.
@@ -131,7 +131,7 @@ pub async fn claim(
     Extension(scope): Extension<Scope>,
     Extension(client): Extension<Arc<Client>>,
     AgentInPath(name): AgentInPath,
-    OptionalJson(claim): OptionalJson<Claim>,
+    EmptyOrJson(claim): EmptyOrJson<Claim>,
 ) -> Result<Response, Problem> {
     // A worker that has gone must not take the next job.
     let _listening = client.abort_on_half_close();
@@ -172,7 +172,7 @@ impl AsRef<[u8]> for Counted {
 pub async fn heartbeat(
     State(app): State<Arc<App>>,
     holder: Holder,
-    OptionalJson(body): OptionalJson<Heartbeat>,
+    EmptyOrJson(body): EmptyOrJson<Heartbeat>,
 ) -> Result<Response, Problem> {
     let checkpoint = body.checkpoint.as_deref().map(RawValue::get);
     let revision = body.revision.unwrap_or(0);
@@ -210,7 +210,7 @@ pub async fn wait(
     });
     if question.is_none() && body.until.is_none() {
         return Err(Problem::bad_request(
-            "A wait needs the field \"until\" or \"message\".",
+            "A wait needs the field \"until\", \"message\" or \"data\".",
         ));
     }
     if question.is_some_and(|it| it.text.trim().is_empty() && it.data.is_none()) {
@@ -218,11 +218,12 @@ pub async fn wait(
             "The field \"message\" must not be blank.",
         ));
     }
-    // The minute allows for the worker's clock.
-    if body
-        .until
-        .is_some_and(|until| until > app.node.now_ms() + WAIT_MS_MAX + 60_000)
-    {
+    // The minute allows for the worker's clock. A time in seconds would otherwise end the wait at once.
+    let is_wrong = |until| {
+        until > app.node.now_ms() + WAIT_MS_MAX + 60_000
+            || (1_000_000_000..10_000_000_000).contains(&until)
+    };
+    if body.until.is_some_and(is_wrong) {
         return Err(Problem::bad_request(
             "The field \"until\" must be a time in Unix milliseconds, at most 30 days ahead.",
         ));
@@ -238,7 +239,7 @@ pub async fn wait(
 pub async fn complete(
     State(app): State<Arc<App>>,
     holder: Holder,
-    OptionalJson(body): OptionalJson<Complete>,
+    EmptyOrJson(body): EmptyOrJson<Complete>,
 ) -> Result<Response, Problem> {
     let data = optional_data(body.data.as_deref())?;
     let transaction = body
@@ -250,7 +251,7 @@ pub async fn complete(
         text: body.message.as_deref(),
         data: data.as_deref(),
         transaction: transaction.as_ref(),
-        usage: body.usage.map(|usage| Usage {
+        usage: body.usage.map(|WithUnused(usage, _)| Usage {
             input_tokens: usage.input_tokens.unwrap_or(0),
             output_tokens: usage.output_tokens.unwrap_or(0),
         }),
