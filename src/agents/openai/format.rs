@@ -300,6 +300,7 @@ mod tests {
         history[1].reply_to = Some(history[0].id);
         let mut question = question("and then?", history);
         question.command.reply_to = Some(question.history[1].id);
+        let said = |role: &str, content: &str| (role.to_owned(), content.to_owned());
         let turns = turns(&config(1_000, None), DIALECT, &question);
         assert_eq!(
             turns[1..],
