@@ -172,7 +172,7 @@ impl Node {
             fingerprint,
             now_ms,
             is_runner: held.is_runner,
-            action,
+            action: Box::new(action),
         };
         let draft;
         let operation = act(match action {

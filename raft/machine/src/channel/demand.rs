@@ -63,7 +63,7 @@ impl Command<'_> {
             | Command::ExtendedReply(_)
             | Command::Fail(_)
             | Command::ExtendedFail(_) => Some(reply(0)),
-            Command::Act(act) => match &act.action {
+            Command::Act(act) => match &*act.action {
                 Action::Heartbeat {
                     checkpoint: None, ..
                 }

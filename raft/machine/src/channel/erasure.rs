@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::index::{IndexRow, RecordKind, index_at, messages_of};
 use super::message::ChangeKind;
 use super::message_row::{BodyPlace, MessageRow};
-use super::ops::{Act, Action, Command};
+use super::ops::{Action, Command};
 use super::{Head, keys};
 use crate::batch::Batch;
 use crate::{Applied, BatchBuilder, EncodedCommand, MachineError, PartBuilder, Pos, Row, View};
@@ -501,17 +501,17 @@ fn encode_blanked(batch: &Batch<'_>, is_needed: &[bool]) -> Option<Bytes> {
 }
 
 fn holds_or_removes_text(command: &Command<'_>) -> bool {
+    if let Command::Act(act) = command {
+        return !matches!(
+            *act.action,
+            Action::Heartbeat { .. } | Action::Wait { question: None, .. } | Action::Retry { .. }
+        );
+    }
     !matches!(
         command,
         Command::Claim(_)
             | Command::ClaimWithInput(_)
             | Command::ClaimLease(_)
-            | Command::Act(Act {
-                action: Action::Heartbeat { .. }
-                    | Action::Wait { question: None, .. }
-                    | Action::Retry { .. },
-                ..
-            })
             | Command::Retry(_)
             | Command::Cancel(_)
             | Command::Ban(_)

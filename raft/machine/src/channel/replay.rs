@@ -285,7 +285,7 @@ impl History<'_> {
                 | Command::SocketAppend(SocketAppend { append, .. }) => {
                     (append.text, append.author, false)
                 }
-                Command::Act(act) => match act.action {
+                Command::Act(act) => match *act.action {
                     Action::Append { text, .. } => (text, "", false),
                     _ => ("", "", false),
                 },

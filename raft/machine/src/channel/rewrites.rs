@@ -33,7 +33,7 @@ fn rewrites(command: &Command<'_>) -> bool {
         | Command::SocketAppend(SocketAppend { append, .. }) => append.is_end,
         Command::Stop(_) | Command::ExpireStream(_) | Command::Cancel(_) => true,
         Command::Act(act) => matches!(
-            act.action,
+            *act.action,
             Action::Complete {
                 keeps_text: true,
                 ..

@@ -23,6 +23,8 @@ struct Channel {
     now_ms: u64,
     is_streamed: bool,
     published: Vec<Committed>,
+    /// Every entry. The replicas keep only those that reads need.
+    log: Vec<(u64, Bytes)>,
 }
 
 impl Channel {
@@ -34,6 +36,7 @@ impl Channel {
             now_ms: 1_000,
             is_streamed,
             published: Vec::new(),
+            log: Vec::new(),
         };
         channel.call(JOB).unwrap();
         channel
@@ -48,6 +51,7 @@ impl Channel {
         self.next_command += 1;
         let batch = Batch::concat(self.now_ms, &[part]).unwrap();
         let applied = self.replicas.apply(&batch);
+        self.log.push((self.replicas.applied(), batch));
         self.published.extend(applied.committed);
         match &applied.responses[0] {
             Response::Applied(result) => result.decode::<O>().unwrap(),
@@ -104,7 +108,7 @@ impl Channel {
             fingerprint,
             now_ms: self.now_ms,
             is_runner: false,
-            action,
+            action: Box::new(action),
         }))
     }
 
@@ -233,7 +237,7 @@ fn golden() {
             fingerprint: [8; 16],
             now_ms: 5,
             is_runner: true,
-            action,
+            action: Box::new(action),
         });
         let start = [&[34][..], &JOB, &[7; 16], &[8; 16], &[5, 1]].concat();
         assert_eq!(codec::encode(&act), [start, expected.concat()].concat());
@@ -393,26 +397,72 @@ fn only_the_askers_first_reply_ends_a_wait() {
 
 #[test]
 fn paused_jobs_have_a_limit_of_their_own() {
-    let mut channel = Channel::new(false);
-    for number in 0..=JOBS_PAUSED_MAX {
-        let job = (number as u128).to_be_bytes();
-        channel.call(job).unwrap();
-        channel.claim_of(job, 1).unwrap();
-        let (checkpoint, until_ms, question) = (None, u64::MAX, None);
-        let waited = channel.act_on(
-            job,
-            1,
-            Action::Wait {
-                checkpoint,
-                until_ms,
-                question,
-            },
-        );
-        let refusal = (number == JOBS_PAUSED_MAX).then_some(ActRejection::TooManyWaiting);
-        assert_eq!(waited.err(), refusal);
-    }
-    channel.replicas.join();
-    channel.replicas.catch_up();
+    let call = AgentCall {
+        agent: "bot",
+        attempts_max: 8,
+        is_external: true,
+    };
+    let (lease, now_ms, terms) = (
+        [1; 16],
+        0,
+        Terms {
+            lease_ms: 1,
+            ..Terms::default()
+        },
+    );
+    let commands = (0..=JOBS_PAUSED_MAX as u128).flat_map(|number| {
+        let job = number.to_be_bytes();
+        let post = Post {
+            id: job,
+            ..post("ada", None)
+        };
+        let action = Box::new(Action::Wait {
+            checkpoint: None,
+            until_ms: u64::MAX,
+            question: None,
+        });
+        [
+            Command::AgentCall(PostCall { post, call }),
+            Command::ClaimLease(ClaimLease {
+                job,
+                claims: 0,
+                lease,
+                terms,
+                now_ms,
+                runner: None,
+                input: None,
+            }),
+            Command::Act(Act {
+                job,
+                lease,
+                fingerprint: lease,
+                now_ms,
+                is_runner: false,
+                action,
+            }),
+        ]
+    });
+    let session = SessionId {
+        node: 1,
+        sequence: 1,
+    };
+    let part = encode_part(session, 1, &commands.collect::<Vec<_>>()).unwrap();
+    let mut replicas = Replicas::new(Kind::Channel);
+    let responses = replicas
+        .apply(&Batch::concat(1_000, &[part]).unwrap())
+        .responses;
+    let waited = Response::of::<Act<'_>>(&Ok(Outcome::Waiting {
+        until_ms: u64::MAX,
+        question: None,
+    }));
+    assert_eq!(
+        responses.iter().filter(|it| **it == waited).count(),
+        JOBS_PAUSED_MAX
+    );
+    let refused = Response::of::<Act<'_>>(&Err(ActRejection::TooManyWaiting));
+    assert_eq!(responses.last(), Some(&refused));
+    replicas.join();
+    replicas.catch_up();
 }
 
 #[test]
@@ -523,6 +573,8 @@ proptest! {
         prop_assert_eq!(channel.text(), replaced.unwrap_or(&expected));
 
         let mut rows = channel.replicas.rows().clone();
+        rows.log = (1..=channel.replicas.applied()).map(|index| (index, Bytes::new())).collect();
+        rows.log.extend(channel.log.clone());
         let mut review = Review::default();
         review.add(1..=channel.replicas.applied(), None);
         while !review.is_done() {
@@ -531,7 +583,8 @@ proptest! {
         }
         let holds = |text: &[u8]| rows.log.values().any(|entry| entry.windows(text.len()).any(|it| it == text));
         prop_assert!(!holds(b"qqqq") && !holds(b"secret"));
-        prop_assert_eq!(holds(b"zzzz"), replaced.is_none());
+        let is_edited = is_ended && (replacement.is_some() || data.is_some());
+        prop_assert_eq!(holds(b"zzzz"), !is_edited);
 
         let history = History::new(&rows).unwrap();
         let fresh = history.page(0, Order::Ascending, ALL).unwrap();

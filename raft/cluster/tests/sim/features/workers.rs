@@ -24,6 +24,7 @@ use accord_raft::machine::channel::ActRejection;
 use accord_raft::machine::channel::Edit;
 use accord_raft::machine::channel::Terms;
 use accord_raft::names::AgentName;
+use accord_raft::names::MessageBody;
 use accord_raft::sim::true_ms;
 use accord_storage::sim::random;
 use tokio::time::Instant;
@@ -88,6 +89,8 @@ pub(super) async fn ask(common: &Common, node: &Node, channel: usize) -> Option<
         is_external: true,
     };
     let draft = Draft {
+        // Without a slash, the message would answer an open question of the agent.
+        body: MessageBody::parse(format!("/{AGENT}"), usize::MAX).expect("it is not blank"),
         call: Some(call),
         ..clients::draft(None)
     };

@@ -30,7 +30,8 @@ pub struct Act<'a> {
     pub now_ms: u64,
     /// Whether the leader that runs the attempt acts, and not an outside service.
     pub is_runner: bool,
-    pub action: Action<'a>,
+    /// Boxed, because every post is decoded into a `Command` of the largest operation's size.
+    pub action: Box<Action<'a>>,
 }
 
 /// The position of a variant is its encoding, so add new ones at the end.
@@ -132,7 +133,7 @@ impl ChannelOp for Act<'_> {
             return Ok(Ok(first));
         }
         let mut held = Held { seq, row, work };
-        let outcome = match self.action {
+        let outcome = match *self.action {
             _ if is_current => or_reject!(self.run(state, &mut held)?),
             #[cfg(feature = "planted-bugs")]
             Action::Append { text, .. } if is_unfenced() && held.row.stage == Stage::Leased => {
@@ -159,7 +160,7 @@ impl ChannelOp for Act<'_> {
     }
 
     fn message(&self) -> Option<Content<'_>> {
-        let (message, reply_to) = match &self.action {
+        let (message, reply_to) = match &*self.action {
             Action::Open(message)
             | Action::Complete { reply: message, .. }
             | Action::Fail {
@@ -178,7 +179,7 @@ impl ChannelOp for Act<'_> {
             extras: Extras {
                 data: message.data,
                 thread: message.thread,
-                is_streaming: matches!(self.action, Action::Open(_)),
+                is_streaming: matches!(*self.action, Action::Open(_)),
                 ..Extras::default()
             },
             was_scheduled: false,
@@ -187,7 +188,7 @@ impl ChannelOp for Act<'_> {
 
     fn clear_text(&mut self) {
         let clear = |message: &mut AgentMessage<'_>| (message.body, message.data) = ("", None);
-        match &mut self.action {
+        match &mut *self.action {
             Action::Heartbeat { .. } | Action::Open(_) | Action::Retry { .. } => {}
             Action::Append { text, .. } => *text = "",
             Action::Wait { question, .. } => question.iter_mut().for_each(clear),
@@ -200,7 +201,7 @@ impl ChannelOp for Act<'_> {
     }
 
     fn clear_state(&mut self) {
-        match &mut self.action {
+        match &mut *self.action {
             Action::Heartbeat { checkpoint, .. } | Action::Wait { checkpoint, .. } => {
                 *checkpoint = None
             }
@@ -237,13 +238,13 @@ impl Act<'_> {
     fn is_current(&self, row: &JobRow) -> bool {
         let is_leased = row.stage == Stage::Leased;
         // Once a service works with the lease, a timeout of the leader's request must not end the attempt.
-        let gives_up = matches!(self.action, Action::Retry { .. } | Action::Fail { .. });
+        let gives_up = matches!(*self.action, Action::Retry { .. } | Action::Fail { .. });
         row.is_held_by(&self.lease)
             && !(is_leased && (row.due_ms <= self.now_ms || self.is_runner && gives_up))
     }
 
     fn run(&self, state: &mut State<'_, '_>, held: &mut Held) -> ActResult {
-        match &self.action {
+        match &*self.action {
             Action::Heartbeat {
                 checkpoint,
                 revision,
