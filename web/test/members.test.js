@@ -141,6 +141,8 @@ test("three browsers hold a direct conversation and a private channel through a 
     await click(ada, "Hide conversation");
     await gone(list(ada, "Direct messages"), "Bea");
     await follow(ada, "plans");
+    // The list shows the previous channel until the members of this one have loaded.
+    await gone(list(ada, "Members"), "eve");
     await choose(ada, "Bea", "Remove from channel…");
     await click(dialog(ada), "Remove");
     await see(bea, "You no longer have access to #plans");
