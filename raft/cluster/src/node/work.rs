@@ -281,7 +281,10 @@ impl Node {
         };
         self.execute(channel, &claim).await?;
         let found = self.find_held(channel, job, lease, true).await;
-        let found = found.map_err(|_| WriteError::OutcomeUnknown)?;
+        // A job that has ended since the claim has lost its checkpoint, so its holder would repeat finished steps.
+        let found = found
+            .map_err(|_| WriteError::OutcomeUnknown)?
+            .filter(|held| held.detail.is_held && held.detail.work.claims == ticket.claims + 1);
         Ok(HeldJob {
             is_runner: runner.is_some(),
             ..found.ok_or(ExecuteError::Rejected(JobRejection::Superseded))?

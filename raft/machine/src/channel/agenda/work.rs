@@ -10,7 +10,7 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::super::keys;
-use super::jobs::job_at;
+use super::jobs::{Stage, job_at};
 use crate::{MachineError, Overlay, View, codec};
 
 /// The maximum size of a checkpoint.
@@ -136,6 +136,8 @@ pub struct JobDetail {
     pub username: String,
     pub attempt: u32,
     pub attempts_max: u32,
+    /// Whether the newest lease still holds the job.
+    pub is_held: bool,
     pub work: Work,
     /// These two are read only on request.
     pub checkpoint: Option<String>,
@@ -258,6 +260,7 @@ pub fn job_detail(
         username: row.username,
         attempt: row.attempt,
         attempts_max: row.attempts_max,
+        is_held: matches!(row.stage, Stage::Running { .. } | Stage::Leased),
         work: *work,
         checkpoint,
         draft,
