@@ -111,6 +111,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has not erased deleted text for more than a day."
+      - alert: AccordSubscriptionBehind
+        expr: max by (job, server, subscription) (accord_subscription_oldest_pending_seconds) > 900
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The subscription {{ $labels.subscription }} has events that have waited for more than 15 minutes."
       - alert: AccordCertificateEnds
         expr: accord_tls_expires_seconds < 14 * 86400
         labels: { severity: warning }

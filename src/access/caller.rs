@@ -131,6 +131,19 @@ impl Caller {
         })
     }
 
+    /// Returns the caller with its current grants, for a request that has waited. Fails if its token has expired, or its
+    /// key was removed.
+    pub fn renewed(&self, access: &Access) -> Result<Caller, Refusal> {
+        let end_ms = self
+            .until_ms
+            .map(|it| it.saturating_add(super::permit::GRACE_MS));
+        if end_ms.is_some_and(|it| access.node.now_ms() >= it) {
+            return Err(TokenError::Expired.into());
+        }
+        let mut caller = self.clone();
+        caller.check_key(access).map(|()| caller)
+    }
+
     /// Applies the reloads since the authentication: fails if the caller's key was removed, and adopts the current
     /// rights of an API key.
     pub(super) fn check_key(&mut self, access: &Access) -> Result<(), Refusal> {

@@ -24,7 +24,7 @@ use crate::config::rights::Right;
 
 /// A client is warned `WARNING_MS` before its token expires, and disconnected `GRACE_MS` after.
 const WARNING_MS: u64 = 60_000;
-const GRACE_MS: u64 = 25_000;
+pub(super) const GRACE_MS: u64 = 25_000;
 /// The delay before the warning is repeated after a renewal that gained no time. Providers' libraries return
 /// their cached token until shortly before it expires.
 const REPEAT_MS: u64 = 5_000;

@@ -146,6 +146,11 @@ impl RetryPolicy {
         if attempt >= self.attempts_max || !failure.is_transient {
             return RetryDecision::GiveUp;
         }
+        RetryDecision::RetryAfter(self.delay(attempt, failure, random))
+    }
+
+    /// Returns the delay after a failed attempt.
+    pub fn delay(&self, attempt: u32, failure: &Failure, random: u64) -> Duration {
         let policy = match failure.kind {
             FailureKind::Conflict => RetryPolicy {
                 backoff: CONFLICT_BACKOFF,
@@ -156,11 +161,10 @@ impl RetryPolicy {
         let pause = policy.pause(attempt, random);
         let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
         // Honour the requested delay, and add jitter so that jobs do not all retry at the same instant.
-        let pause = match asked > pause {
+        match asked > pause {
             true => asked.saturating_add(pause / 4),
             false => pause,
-        };
-        RetryDecision::RetryAfter(pause)
+        }
     }
 
     /// Returns the exponential backoff for `attempt`, jittered to between 50% and 100% of its value.

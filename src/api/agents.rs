@@ -25,7 +25,7 @@ use crate::config::rights::Right;
 use crate::ops;
 use crate::ops::agents::AgentRequest;
 use crate::ops::app::App;
-use crate::protocol::path::AgentInPath;
+use crate::protocol::path::NameInPath;
 use crate::protocol::path::ServerId;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
@@ -106,7 +106,7 @@ pub async fn list_in_server(
 pub async fn show(
     State(app): State<Arc<App>>,
     Extension(scope): Extension<Scope>,
-    AgentInPath(name): AgentInPath,
+    NameInPath(name): NameInPath,
 ) -> Result<Response, Problem> {
     ops::agents::require_level(&app).await?;
     let agent = ops::agents::find(&app, scope, &name).await?;
@@ -116,7 +116,7 @@ pub async fn show(
 pub async fn define(
     State(app): State<Arc<App>>,
     ServerId(server): ServerId,
-    AgentInPath(name): AgentInPath,
+    NameInPath(name): NameInPath,
     Json(request): Json<AgentRequest>,
 ) -> Result<Response, Problem> {
     let agent = ops::agents::define(&app, server.into_bytes(), &name, request).await?;
@@ -126,7 +126,7 @@ pub async fn define(
 pub async fn delete(
     State(app): State<Arc<App>>,
     ServerId(server): ServerId,
-    AgentInPath(name): AgentInPath,
+    NameInPath(name): NameInPath,
 ) -> Result<StatusCode, Problem> {
     ops::agents::delete(&app, server.into_bytes(), &name).await?;
     Ok(StatusCode::NO_CONTENT)

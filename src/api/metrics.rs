@@ -31,6 +31,7 @@ pub async fn show(State(app): State<Arc<App>>) -> Response {
     write_access_metrics(&mut text, &app);
     write_reload_metrics(&mut text, &app);
     write_agent_metrics(&mut text, &app);
+    write_subscription_metrics(&mut text, &app);
     let usage = Usage::read();
     write_process_metrics(&mut text, &usage);
     super::process_metrics::write(&mut text.0, &usage);
@@ -291,6 +292,43 @@ fn write_reload_metrics(text: &mut Text, app: &App) {
     );
 }
 
+fn write_subscription_metrics(text: &mut Text, app: &App) {
+    const BEHIND: &str = "subscription_channels_behind";
+    const OLDEST: &str = "subscription_oldest_pending_seconds";
+    let (stats, now_ms) = (app.node.subscription_stats(), app.node.now_ms());
+    let help = "Batches that this node has handed to workers and endpoints.";
+    text.counter("subscription_batches_total", help, stats.batches as f64);
+    let help = "Batches whose leases expired, or that were given back.";
+    text.counter(
+        "subscription_batches_failed_total",
+        help,
+        stats.failed_batches as f64,
+    );
+    for (name, help) in [
+        (BEHIND, "Channels in which this node has events to deliver."),
+        (
+            OLDEST,
+            "The age of the oldest event that this node has to deliver.",
+        ),
+    ] {
+        text.head(name, help, "gauge");
+        for (subscription, lag) in &stats.behind {
+            let server = subscription
+                .server
+                .map(|id| uuid::Uuid::from_bytes(id).to_string());
+            let labels = [
+                ("server", server.as_deref().unwrap_or("")),
+                ("subscription", &subscription.name),
+            ];
+            let value = match name {
+                BEHIND => lag.channels as f64,
+                _ => now_ms.saturating_sub(lag.since_ms.unwrap_or(now_ms)) as f64 / 1e3,
+            };
+            text.labels(name, &labels, value);
+        }
+    }
+}
+
 fn write_agent_metrics(text: &mut Text, app: &App) {
     let load = app.executor.load();
     text.gauge(
@@ -535,7 +573,7 @@ impl Text {
         self.labels(name, &[(label, of)], value);
     }
 
-    /// Writes a sample with labels. Label values are constants or validated configuration names, so they need
+    /// Writes a sample with labels. Label values are constants, ids or validated names, so they need
     /// no escaping.
     fn labels(&mut self, name: &str, labels: &[(&str, &str)], value: f64) {
         let labels = labels.iter().map(|(label, of)| format!("{label}=\"{of}\""));

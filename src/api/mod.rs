@@ -30,6 +30,7 @@ pub mod scrub;
 pub mod servers;
 pub mod shares;
 pub mod state;
+pub mod subscriptions;
 pub mod web;
 pub mod work;
 

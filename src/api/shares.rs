@@ -7,7 +7,10 @@ use accord_raft::Permit;
 use accord_raft::ReadMemory;
 use accord_raft::Share;
 use axum::http::Extensions;
+use axum::http::HeaderValue;
+use axum::http::header;
 use axum::response::Response;
+use bytes::Bytes;
 
 use crate::access::Caller;
 use crate::access::rights::Scope;
@@ -54,4 +57,30 @@ pub fn keep(response: &mut Response, memory: ReadMemory) {
 /// Takes the memory that [`keep`] has passed on.
 pub fn take_kept(response: &mut Response) -> Option<Permit> {
     Arc::into_inner(response.extensions_mut().remove::<Arc<Permit>>()?)
+}
+
+/// Builds a response that cannot be refused, because it carries a lease. Its body holds `memory` until it is sent.
+pub fn counted_json(body: Bytes, mut memory: Permit) -> Response {
+    memory.force_resize(body.len());
+    let body = Bytes::from_owner(Counted {
+        body,
+        _memory: memory,
+    });
+    let mut response = super::json_body(body.into());
+    let no_store = HeaderValue::from_static("no-store");
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, no_store);
+    response
+}
+
+struct Counted {
+    body: Bytes,
+    _memory: Permit,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
 }

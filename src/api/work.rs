@@ -12,9 +12,7 @@ use accord_raft::machine::channel::WAIT_MS_MAX;
 use axum::Extension;
 use axum::extract::FromRequestParts;
 use axum::extract::State;
-use axum::http::HeaderValue;
 use axum::http::StatusCode;
-use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::IntoResponse as _;
 use axum::response::Response;
@@ -36,8 +34,8 @@ use crate::parse::fields::optional_data;
 use crate::parse::fields::present;
 use crate::parse::transaction::TransactionFields;
 use crate::parse::unused::WithUnused;
-use crate::protocol::path::AgentInPath;
 use crate::protocol::path::JobIds;
+use crate::protocol::path::NameInPath;
 use crate::protocol::problem::Problem;
 
 #[derive(Debug, Default, Deserialize)]
@@ -130,7 +128,7 @@ pub async fn claim(
     Extension(caller): Extension<Caller>,
     Extension(scope): Extension<Scope>,
     Extension(client): Extension<Arc<Client>>,
-    AgentInPath(name): AgentInPath,
+    NameInPath(name): NameInPath,
     EmptyOrJson(claim): EmptyOrJson<Claim>,
 ) -> Result<Response, Problem> {
     // A worker that has gone must not take the next job.
@@ -141,32 +139,8 @@ pub async fn claim(
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
     // The lease has begun, so the response cannot be refused. It only counts against its server's share.
-    let mut memory = memory.unwrap_or_else(|| app.node.responses().permit(caller.share(scope)));
-    memory.force_resize(body.len());
-    let body = bytes::Bytes::from_owner(Counted {
-        body,
-        _memory: memory,
-    });
-    let headers = [
-        (
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/json"),
-        ),
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-    ];
-    Ok((headers, body).into_response())
-}
-
-/// A response body that holds its memory until it is sent.
-struct Counted {
-    body: bytes::Bytes,
-    _memory: accord_raft::Permit,
-}
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.body
-    }
+    let memory = memory.unwrap_or_else(|| app.node.responses().permit(caller.share(scope)));
+    Ok(super::shares::counted_json(body, memory))
 }
 
 pub async fn heartbeat(

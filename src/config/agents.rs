@@ -288,7 +288,8 @@ pub fn check_agents(sections: Vec<AgentSection>) -> Result<Vec<AgentConfig>, Con
 
 fn check(section: AgentSection) -> Result<AgentConfig, ConfigError> {
     check_agent_name(&section.name).map_err(|reason| invalid("agent.name", reason))?;
-    let keys = KeyValidator(&section.name);
+    let label = format!("agent \"{}\"", section.name);
+    let keys = KeyValidator(&label);
     let kind = match section.kind.as_str() {
         "builtin" => {
             keys.reject_keys(
@@ -382,6 +383,15 @@ fn openai(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<OpenAiConfi
         context: context(keys, section)?,
         timeouts: timeouts(keys, section, MODEL_TIMEOUTS)?,
     })
+}
+
+/// Validates the keys that an `[[endpoint]]` shares with a webhook agent.
+pub(super) fn check_webhook(
+    label: &str,
+    section: &AgentSection,
+) -> Result<(WebhookConfig, RetryPolicy), ConfigError> {
+    let keys = KeyValidator(label);
+    Ok((webhook(&keys, section)?, retry(&keys, section)?))
 }
 
 fn webhook(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<WebhookConfig, ConfigError> {
@@ -616,12 +626,12 @@ const HTTP_KEYS: &[KeyGiven] = &[
     ("idle_timeout_ms", |s| s.idle_timeout_ms.is_some()),
 ];
 
-/// Validates the keys of the named agent, and includes that name in errors.
+/// Validates the keys of a section, and begins its errors with the section's label.
 struct KeyValidator<'a>(&'a str);
 
 impl KeyValidator<'_> {
     fn invalid(&self, key: &str, reason: impl Into<String>) -> ConfigError {
-        invalid(&format!("agent \"{}\": {key}", self.0), reason)
+        invalid(&format!("{}: {key}", self.0), reason)
     }
 
     fn reject_keys(
@@ -658,7 +668,7 @@ impl KeyValidator<'_> {
         let Some(value) = value else {
             return Ok(default);
         };
-        within(&format!("agent \"{}\": {key}", self.0), value, range)?;
+        within(&format!("{}: {key}", self.0), value, range)?;
         Ok(value)
     }
 

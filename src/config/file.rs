@@ -31,6 +31,8 @@ use super::node::is_wildcard;
 use super::path;
 use super::path::CONFIG_DIR;
 use super::path::NODE;
+use super::push::PushSection;
+use super::push::check_endpoints;
 use super::tls::TlsConfig;
 use super::web::WebSection;
 
@@ -46,6 +48,8 @@ pub struct File {
     pub node: Vec<NodeSection>,
     #[serde(default)]
     pub agent: Vec<AgentSection>,
+    #[serde(default)]
+    pub endpoint: Vec<PushSection>,
     pub auth: Option<Auth>,
     #[serde(default)]
     pub api_key: Vec<ApiKeySection>,
@@ -221,7 +225,7 @@ impl Default for StorageSection {
 }
 
 /// The keys that flags and environment variables can override. `--node` selects `node.id` instead. The keys
-/// of `[[agent]]` are excluded because there may be several agents. Access, TLS and `[web]` are excluded so
+/// of `[[agent]]` and `[[endpoint]]` are excluded because there may be several. Access, TLS and `[web]` are excluded so
 /// that a stray variable cannot weaken security.
 #[cfg(test)]
 pub const KEYS: &[&str] = &[
@@ -360,6 +364,10 @@ impl File {
                 expand_some(&key, path)?;
             }
         }
+        for endpoint in &mut self.endpoint {
+            let key = format!("endpoint \"{}\": secret_file", endpoint.name.escape_debug());
+            expand_some(&key, &mut endpoint.secret_file)?;
+        }
         Ok(())
     }
 
@@ -443,6 +451,7 @@ impl File {
             auto_rejoin: self.cluster.auto_rejoin,
             moves,
             agents: check_agents(self.agent)?,
+            endpoints: check_endpoints(self.endpoint)?,
             access: AccessConfig::check(self.auth, self.api_key, self.rates, self.audit, &nodes)?,
             nodes,
             tls: self.tls.check()?,

@@ -23,6 +23,7 @@ pub mod outbound_proxy;
 mod overrides;
 pub mod path;
 pub mod proxies;
+pub mod push;
 pub mod rights;
 pub mod secret;
 pub mod source;
@@ -76,6 +77,7 @@ pub struct Config {
     /// The nodes of a new cluster. In a running cluster, the roster lists the nodes, and these are addresses to try.
     pub nodes: Vec<NodeConfig>,
     pub agents: Vec<AgentConfig>,
+    pub endpoints: Vec<push::PushConfig>,
     pub access: AccessConfig,
     pub tls: TlsConfig,
     pub web: WebConfig,
@@ -175,7 +177,10 @@ impl Config {
             .agents
             .iter()
             .any(|agent| agent.kind.endpoint().is_some());
-        calls_out || self.access.has_credentials() || self.tls != TlsConfig::default()
+        calls_out
+            || !self.endpoints.is_empty()
+            || self.access.has_credentials()
+            || self.tls != TlsConfig::default()
     }
 
     /// Returns the section of a node.

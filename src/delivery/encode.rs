@@ -323,6 +323,22 @@ pub fn frames(batch: &Committed, names: &DisplayNames) -> Vec<Bytes> {
     ranges.into_iter().map(|range| out.slice(range)).collect()
 }
 
+/// Writes the frames of a `changes` socket, each followed by a comma.
+pub fn write_events(out: &mut Vec<u8>, batch: &Committed, names: &DisplayNames) {
+    let names = names.of_each(batch.messages.iter().map(|it| it.username.as_str()));
+    for event in batch.events() {
+        match event {
+            Event::Message(message) => {
+                MessageView::of(message, names.get(message.username.as_str())).write_frame(out);
+                out.pop();
+                write_text(out, format_args!(r#","pos":"{}"}}"#, message.seq));
+            }
+            Event::Change(change) => write_change(out, change),
+        }
+        out.push(b',');
+    }
+}
+
 /// Returns a copy of a message's frame with its `pos`, for a subscriber that gets changes.
 pub fn positioned(frame: &[u8], pos: Pos) -> Bytes {
     let fields = frame.strip_suffix(b"}").unwrap_or(frame);

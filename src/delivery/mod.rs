@@ -14,6 +14,7 @@
 //! - A connection has a cursor instead of a queue. A slow connection therefore delays no other, and holds at
 //!   most one page of history.
 
+pub mod batches;
 mod catch_up;
 mod cursors;
 pub mod encode;

@@ -20,6 +20,7 @@ use crate::access::Access;
 use crate::access::origin::Siblings;
 use crate::agents::Agents;
 use crate::agents::Executor;
+use crate::agents::webhook::push::PushEndpoints;
 use crate::config::Limits;
 use crate::config::supervisor::Supervisor;
 use crate::config::web::WebConfig;
@@ -43,6 +44,7 @@ pub struct App {
     pub heartbeats: Heartbeats,
     pub agents: Arc<Agents>,
     pub executor: Executor,
+    pub endpoints: PushEndpoints,
     pub uncounted_calls: crate::agents::UncountedCalls,
     pub counters: Arc<Counters>,
     pub limits: Limits,

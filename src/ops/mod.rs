@@ -20,6 +20,7 @@ pub mod membership;
 pub mod objects;
 pub mod pools;
 pub mod post;
+pub mod push;
 pub mod quota;
 pub mod read;
 pub mod reloads;
@@ -28,6 +29,7 @@ pub mod schedule;
 pub mod signal;
 pub mod state;
 pub mod subscribe;
+pub mod subscriptions;
 pub mod work;
 
 use std::sync::Arc;

@@ -117,15 +117,15 @@ impl<S: Send + Sync> FromRequestParts<S> for User {
     }
 }
 
-/// The `{name}` of an agent in the path, not yet validated.
+/// The `{name}` of an agent or a subscription in the path, not yet validated.
 #[derive(Debug)]
-pub struct AgentInPath(pub String);
+pub struct NameInPath(pub String);
 
-impl<S: Send + Sync> FromRequestParts<S> for AgentInPath {
+impl<S: Send + Sync> FromRequestParts<S> for NameInPath {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        Ok(AgentInPath(path_text(parts, state, "name").await?))
+        Ok(NameInPath(path_text(parts, state, "name").await?))
     }
 }
 

@@ -50,7 +50,7 @@ pub struct Problem {
     /// A human-readable explanation of this occurrence.
     detail: Cow<'static, str>,
     number: Option<Number>,
-    versions: Option<Arc<Versions>>,
+    list: Option<Arc<List>>,
     /// Whether an unresponsive peer may be the cause. If so, [`Problem::with_diagnosis`] adds a diagnosis.
     needs_diagnosis: bool,
     retry_after_s: u16,
@@ -60,6 +60,14 @@ pub struct Problem {
 
 /// The current version of each key in the conditions of a transaction, or `None` for a missing key.
 pub type Versions = BTreeMap<String, Option<String>>;
+
+/// The items that a problem concerns. The variant's name is that of the JSON field.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum List {
+    Versions(Versions),
+    Receipts(Vec<String>),
+}
 
 /// A number that lets a client recover from a problem. The variant's name is that of the JSON field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -165,7 +173,7 @@ impl Problem {
             kind,
             detail: detail.into(),
             number: None,
-            versions: None,
+            list: None,
             needs_diagnosis: false,
             retry_after_s: RETRY_AFTER_S,
             token_error: None,
@@ -221,7 +229,12 @@ impl Problem {
     }
 
     pub fn with_versions(mut self, versions: Versions) -> Problem {
-        self.versions = Some(Arc::new(versions));
+        self.list = Some(Arc::new(List::Versions(versions)));
+        self
+    }
+
+    pub fn with_receipts(mut self, receipts: Vec<String>) -> Problem {
+        self.list = Some(Arc::new(List::Receipts(receipts)));
         self
     }
 
@@ -425,7 +438,7 @@ impl Problem {
             message: &self.detail,
             outcome: (self.kind == Kind::OUTCOME_UNKNOWN).then_some("unknown"),
             number: self.number,
-            versions: self.versions.as_deref(),
+            list: self.list.as_deref(),
         }
     }
 
@@ -451,8 +464,8 @@ struct ProblemFields<'a> {
     outcome: Option<&'static str>,
     #[serde(flatten)]
     number: Option<Number>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    versions: Option<&'a Versions>,
+    #[serde(flatten)]
+    list: Option<&'a List>,
 }
 
 /// A problem inside an error frame.

@@ -13,6 +13,7 @@ use super::listen::address;
 use super::roster;
 use crate::access::TrustedKeys;
 use crate::agents::Agents;
+use crate::agents::webhook::push::PushEndpoints;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
 use crate::config::node::is_loopback;
@@ -43,6 +44,9 @@ pub fn files(config: &Config, own: &NodeConfig, join: bool) -> Findings {
     found.record(TrustedKeys::load(config));
     for agent in &config.agents {
         found.record(Agents::start(vec![agent.clone()], false));
+    }
+    for endpoint in config.endpoints.chunks(1) {
+        found.record(PushEndpoints::start(endpoint));
     }
     // Load the ports separately, so that an error in one does not hide an error in the other.
     let (mut api, mut peer) = (config.tls.clone(), TlsConfig::default());

@@ -70,6 +70,8 @@ pub enum Need {
     Operate,
     /// Requires `manage`, or an anonymous client to which `anonymous_manage` applies.
     Administer,
+    /// Like `Administer`, for a subscription's workers. Their requests are routine, so they are not audited.
+    Consume,
     /// Like `Administer`, but a server's manager may also delete a direct conversation.
     Delete,
     /// Requires `create`, unless anonymous clients may write or `writers_create` applies.
@@ -314,7 +316,9 @@ async fn authorize(
         Need::Operate | Need::Create if caller.is_open => Right::Write,
         Need::Create if caller.may_create(access, scope) => return Ok(()),
         Need::Create => Right::Create,
-        Need::Administer | Need::Delete | Need::Work if caller.identity == Identity::Anonymous => {
+        Need::Administer | Need::Consume | Need::Delete | Need::Work
+            if caller.identity == Identity::Anonymous =>
+        {
             caller.require_identified(access)?;
             match caller.require(access, Right::Read, scope).await {
                 // A repeated deletion must reach its handler.
@@ -328,7 +332,9 @@ async fn authorize(
         }
         Need::Delete => return Ok(caller.require_deletion(access, scope).await?),
         Need::Work => Right::Work,
-        Need::Monitor | Need::Operate | Need::Administer | Need::Manage => Right::Manage,
+        Need::Monitor | Need::Operate | Need::Administer | Need::Consume | Need::Manage => {
+            Right::Manage
+        }
     };
     Ok(caller.require(access, right, scope).await?)
 }

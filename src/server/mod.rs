@@ -52,6 +52,8 @@ use crate::access::origin::Siblings;
 use crate::agents::AgentError;
 use crate::agents::Agents;
 use crate::agents::Executor;
+use crate::agents::webhook::push::PushEndpointError;
+use crate::agents::webhook::push::PushEndpoints;
 use crate::config::Limits;
 use crate::config::error::ConfigError;
 use crate::config::memory::MemoryLimits;
@@ -72,6 +74,7 @@ use crate::ops::heartbeats::Heartbeats;
 use crate::ops::marks::Merger;
 use crate::ops::me::Watchers;
 use crate::ops::pools::Pools;
+use crate::ops::push::push_subscriptions;
 use crate::presence::Presence;
 use crate::server::check::Exposure;
 use crate::server::listen::address;
@@ -105,6 +108,8 @@ pub enum ServeError {
     Signals(io::Error),
     #[error("{0}")]
     Agent(#[from] AgentError),
+    #[error("{0}")]
+    Endpoint(#[from] PushEndpointError),
     #[error("{0}")]
     Access(#[from] ConfigError),
     #[error("{0}")]
@@ -170,6 +175,7 @@ pub async fn serve(
     let reloading = reload_on_hangup(hangups, tls.ports().cloned().collect());
     tokio::spawn(vital::task("hangup", reloading));
     let agents = Agents::start(config.agents.clone(), config.access.is_open())?;
+    let endpoints = PushEndpoints::start(&config.endpoints)?;
     let mut memory = config.memory(&own);
     if tls.clients.is_some() {
         // TLS keys and buffers double the memory per socket.
@@ -235,6 +241,7 @@ pub async fn serve(
         heartbeats: Heartbeats::default(),
         agents,
         executor,
+        endpoints,
         uncounted_calls: Arc::default(),
         counters,
         limits: config.limits,
@@ -263,6 +270,7 @@ pub async fn serve(
     let presence = tokio::spawn(vital::task("presence", share_presence(app.clone())));
     let watching = tokio::spawn(vital::task("memberships", watch_memberships(app.clone())));
     let beating = tokio::spawn(vital::task("heartbeats", send_heartbeats(app.clone())));
+    let pushing = tokio::spawn(vital::task("pushers", push_subscriptions(app.clone())));
     let loaded = Arc::new(loaded);
     reload::guard_restarts(&app, Arc::clone(&loaded), join);
     let reloading = reload::reload_on_hangup(reloads, app.clone(), loaded);
@@ -296,6 +304,7 @@ pub async fn serve(
     });
     readiness.abort();
     beating.abort();
+    pushing.abort();
     tidying.abort();
     reloading.abort();
     // The service manager would kill a process that continues after this notice.

@@ -37,6 +37,7 @@ use crate::api::scheduled;
 use crate::api::scrub;
 use crate::api::servers;
 use crate::api::state;
+use crate::api::subscriptions;
 use crate::api::web;
 use crate::api::work;
 use crate::ops::app::App;
@@ -131,6 +132,20 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled", Need::Read, scheduled::list, &[User])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Read, scheduled::show, &[User])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Write, scheduled::cancel, &[User])
+        .add(Method::GET, "/api/subscriptions", Need::Administer, subscriptions::list, &[])
+        .add(Method::GET, "/api/subscriptions/{name}", Need::Administer, subscriptions::show, &[])
+        .add(Method::PUT, "/api/subscriptions/{name}", Need::Administer, subscriptions::define, &[Json])
+        .add(Method::DELETE, "/api/subscriptions/{name}", Need::Administer, subscriptions::delete, &[])
+        .add(Method::POST, "/api/subscriptions/{name}/pull", Need::Consume, subscriptions::pull, &[Json])
+        .add(Method::POST, "/api/subscriptions/{name}/ack", Need::Consume, subscriptions::ack, &[Json])
+        .add(Method::POST, "/api/subscriptions/{name}/nack", Need::Consume, subscriptions::nack, &[Json])
+        .add(Method::GET, "/api/servers/{server}/subscriptions", Need::Administer, subscriptions::list, &[])
+        .add(Method::GET, "/api/servers/{server}/subscriptions/{name}", Need::Administer, subscriptions::show, &[])
+        .add(Method::PUT, "/api/servers/{server}/subscriptions/{name}", Need::Administer, subscriptions::define, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}/subscriptions/{name}", Need::Administer, subscriptions::delete, &[])
+        .add(Method::POST, "/api/servers/{server}/subscriptions/{name}/pull", Need::Consume, subscriptions::pull, &[Json])
+        .add(Method::POST, "/api/servers/{server}/subscriptions/{name}/ack", Need::Consume, subscriptions::ack, &[Json])
+        .add(Method::POST, "/api/servers/{server}/subscriptions/{name}/nack", Need::Consume, subscriptions::nack, &[Json])
         .add(Method::GET, "/api/grants", Need::Manage, rules::grants, &[])
         .add(Method::PUT, "/api/grants/{user}", Need::Manage, rules::grant, &[Json])
         .add(Method::DELETE, "/api/grants/{user}", Need::Manage, rules::revoke, &[])

@@ -10,6 +10,7 @@
 //! | `default` | `due/` due_ms u64, group u64                | a version byte: see [`crate::due`] |
 //! | `default` | `fact/` name                                | a fact: metadata set by the node |
 //! | `default` | `loss/` group u64, `repaired`                | a group that is set aside, and totals: see [`crate::damage`] |
+//! | `default` | `marked/` group u64                         | empty: see [`crate::marked`] |
 //! | `default` | `review/` group u64, task u128              | log entries to examine: see [`crate::erasure`] |
 //! | `default` | `stale/` group u64, task u128               | a key range to compact    |
 //! | `default` | `journal`                                   | sequence number u64 of the last journal record in the database |
@@ -46,6 +47,7 @@ pub const MIRROR: &[u8] = &[0; GROUP_BYTES + 1];
 pub const MIRROR_JOURNAL: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, u8::MAX];
 pub const REPAIRED: &[u8] = b"repaired";
 const LOSS_PREFIX: &[u8] = b"loss/";
+const MARKED_PREFIX: &[u8] = b"marked/";
 const FACT_PREFIX: &[u8] = b"fact/";
 const DUE_PREFIX: &[u8; 4] = b"due/";
 
@@ -110,6 +112,10 @@ pub fn group_of(key: &[u8]) -> GroupId {
 
 pub fn loss(group: GroupId) -> Vec<u8> {
     [LOSS_PREFIX, &group.0.to_be_bytes()].concat()
+}
+
+pub fn marked(group: GroupId) -> Vec<u8> {
+    [MARKED_PREFIX, &group.0.to_be_bytes()].concat()
 }
 
 pub fn fact(name: &str) -> Vec<u8> {

@@ -50,6 +50,7 @@ mod mark;
 #[cfg(feature = "sim")]
 #[path = "sim/mark.rs"]
 mod mark;
+mod marked;
 mod options;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;

@@ -58,6 +58,20 @@ tests:
           - exp_labels: { severity: warning, job: accord }
             exp_annotations:
               summary: The replicas of a dead node were re-created elsewhere. Start that node again, or remove it.
+  # Each node reports the channels that it delivers.
+  - interval: 1m
+    input_series:
+      - series: 'accord_subscription_oldest_pending_seconds{job="accord", instance="a", subscription="search"}'
+        values: 0+60x20
+      - series: 'accord_subscription_oldest_pending_seconds{job="accord", instance="b", subscription="search"}'
+        values: 1x20
+    alert_rule_test:
+      - { eval_time: 15m, alertname: AccordSubscriptionBehind }
+      - eval_time: 18m
+        alertname: AccordSubscriptionBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: accord, subscription: search }
+            exp_annotations: { summary: The subscription search has events that have waited for more than 15 minutes. }
   # All nodes fail, so they export no metric.
   - interval: 1m
     input_series:

@@ -31,7 +31,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
     named |= set(re.findall(r"label_values\((\w+)", DASHBOARD.read_text()))
     assert {"accord_ready", "accord_fsync_seconds_bucket", "process_open_fds"} <= named
 
-    # Some metrics have samples only with TLS, an agent and a peer.
+    # Some metrics have samples only with TLS, an agent, a peer and a subscription that is behind.
     api, peer = free_ports(2)
     hosts = ["127.0.0.1", "127.0.0.2"]
     ports = ["--api-port", str(api), "--peer-port", str(peer)]
@@ -44,7 +44,12 @@ def test_every_metric_exists(tmp_path: Path) -> None:
         url, ca = f"https://127.0.0.1:{api}", str(one / "ca.pem")
         token = run(program(), "token", "--user", "ada", "--allow", "manage", cwd=one)
         env = {"ACCORD_URLS": url, "ACCORD_CA_FILE": ca, "ACCORD_TOKEN": token}
-        Chat([program()], env).wait_until_healthy()
+        chat = Chat([program()], env)
+        chat.wait_until_healthy()
+        run(program(), "subscriptions", "create", "search", env=env)
+        chat.create()
+        # Of two channels, one is led by each node.
+        run(program(), "channels", "Sample", "--create", "random", env=env)
         context = ssl.create_default_context(cafile=ca)
 
         def missing() -> set[str]:
@@ -53,6 +58,7 @@ def test_every_metric_exists(tmp_path: Path) -> None:
 
         # A node needs a moment to measure the round trip to its peer.
         until("there is a round trip", lambda: "accord_peer_round_trip_seconds" not in missing())
+        until("a subscription is behind", lambda: "accord_subscription" not in str(missing()))
         assert missing() == set()
 
 

@@ -14,7 +14,9 @@ const LEASE_READ: &str = "lease_read";
 const APPEND_DOUBLED: &str = "append_doubled";
 const APPEND_UNFENCED: &str = "append_unfenced";
 const STATE_LOST_UPDATE: &str = "state_lost_update";
+const SUBSCRIPTION_FORGETS_SLEEPERS: &str = "subscription_forgets_sleepers";
 
+static FORGETS_SLEEPERS: AtomicBool = AtomicBool::new(false);
 static LEASE_READS: AtomicBool = AtomicBool::new(false);
 
 /// Lists the names of the planted bugs in this crate and its dependencies.
@@ -26,6 +28,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
         DELETED_REVIVED_BY_SNAPSHOT,
         LEASE_READ,
         STATE_LOST_UPDATE,
+        SUBSCRIPTION_FORGETS_SLEEPERS,
     ]
     .into_iter()
     .chain(storage::planted::NAMES)
@@ -44,6 +47,7 @@ pub fn plant(name: &str) -> bool {
         APPEND_UNFENCED => channel::planted::unfence_appends(),
         STATE_LOST_UPDATE => channel::planted::lose_updates(),
         LEASE_READ => LEASE_READS.store(true, Ordering::SeqCst),
+        SUBSCRIPTION_FORGETS_SLEEPERS => FORGETS_SLEEPERS.store(true, Ordering::SeqCst),
         other => return accord_runtime::planted::plant(other) || storage::planted::plant(other),
     }
     true
@@ -53,4 +57,8 @@ pub fn plant(name: &str) -> bool {
 /// expired.
 pub(crate) fn lease_read() -> bool {
     LEASE_READS.load(Ordering::Relaxed)
+}
+
+pub(crate) fn subscription_forgets_sleepers() -> bool {
+    FORGETS_SLEEPERS.load(Ordering::Relaxed)
 }

@@ -1,4 +1,4 @@
-//! Deliberate bugs in membership changes. Only the simulation compiles them, because catching them takes an exact
+//! Deliberate bugs in membership changes and failovers. Only the simulation compiles them, because catching them takes an exact
 //! order of events.
 
 use std::cell::Cell;
@@ -14,6 +14,8 @@ pub enum Bug {
     SecondBootstrap,
     /// A returning replica votes before its log has reached its admission.
     EarlyVote,
+    /// A node queues a channel for subscriptions only for the commits that it sees as its leader.
+    ForgottenSleepers,
 }
 
 thread_local! {

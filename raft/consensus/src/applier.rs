@@ -164,6 +164,8 @@ pub trait Commits: Send + Sync + 'static {
     fn agenda_summary(&self, agenda_summary: &AgendaSummary);
     /// Called with the ids of cancelled jobs.
     fn cancelled(&self, jobs: &[[u8; 16]]);
+    /// Called with the cursors that a batch has moved, after its events and before its proposers are answered.
+    fn acknowledged(&self, _cursors: &[channel::Acknowledged]) {}
     /// Whether a socket or a feed waits for messages.
     fn has_listeners(&self) -> bool;
 }
@@ -334,6 +336,9 @@ impl Applier {
         if !applied.cancelled.is_empty() {
             self.commits.cancelled(&applied.cancelled);
         }
+        if !applied.acknowledged.is_empty() {
+            self.commits.acknowledged(&applied.acknowledged);
+        }
         Ok(Responses {
             responses: applied.responses,
             parts: applied.parts,
@@ -419,6 +424,9 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
             command,
             CreateServer(_)
                 | CountCall(_)
+                | Subscribe(_)
+                | Unsubscribe(_)
+                | AcknowledgeDeletion(_)
                 | CreateChannel(_)
                 | CreateChannelAvoiding(_)
                 | SetNodes(_)

@@ -138,6 +138,8 @@ pub struct Applied {
     pub committed: Option<Committed>,
     /// The ids of the jobs that the batch cancelled. Their executor must stop running them.
     pub cancelled: Vec<[u8; 16]>,
+    /// The cursors of subscriptions that the batch has moved.
+    pub acknowledged: Vec<channel::Acknowledged>,
     /// The size of the batch's transactions and checkpoints, which the log no longer needs, and of the texts of jobs
     /// that the batch has removed.
     pub transaction_bytes: usize,
@@ -170,6 +172,7 @@ impl Applied {
             }],
             committed: None,
             cancelled: Vec::new(),
+            acknowledged: Vec::new(),
             transaction_bytes: 0,
         }
     }

@@ -217,6 +217,7 @@ impl Sessions {
             parts,
             committed: None,
             cancelled: Vec::new(),
+            acknowledged: Vec::new(),
             transaction_bytes: 0,
         })
     }

@@ -3,6 +3,7 @@
 //! Invariant: all requests with one idempotency key have a byte-identical body, unless the text of a message has changed
 //! or expired, or a checkpoint was saved. The body therefore has no field that a reaction, a reply or the end of a stream changes.
 
+pub mod push;
 mod signature;
 pub mod stream;
 
@@ -127,23 +128,9 @@ impl Webhook {
         if let Some(memory) = &mut memory {
             memory.force_resize(body.len());
         }
-        let since = now().duration_since(SystemTime::UNIX_EPOCH);
-        let unix_s = since.unwrap_or_default().as_secs();
-        let secret = self.secret.expose();
-        let visible = |text: String| HeaderValue::try_from(text).expect("it is visible ASCII");
-        let standard = signature::standard(secret, &id, unix_s, &body);
-        let mut headers = vec![
-            (IDEMPOTENCY_KEY, visible(id.clone())),
-            (ATTEMPT, question.attempt.into()),
-            (SIGNATURE, visible(signature::header(secret, unix_s, &body))),
-            (WEBHOOK_ID, visible(id)),
-            (WEBHOOK_TIMESTAMP, unix_s.into()),
-            (WEBHOOK_SIGNATURE, visible(standard)),
-            (
-                header::ACCEPT,
-                HeaderValue::from_static("application/json, text/plain, text/event-stream"),
-            ),
-        ];
+        let mut headers = signed_headers(&self.secret, id, question.attempt, &body);
+        let accepted = "application/json, text/plain, text/event-stream";
+        headers.push((header::ACCEPT, HeaderValue::from_static(accepted)));
         headers.extend(lease.map(|lease| {
             let mut value = visible(lease.expose());
             value.set_sensitive(true);
@@ -193,6 +180,30 @@ impl Webhook {
             is_accepted: false,
         })
     }
+}
+
+/// Returns the headers that identify a request and prove its origin.
+fn signed_headers(
+    secret: &Secret,
+    id: String,
+    attempt: u32,
+    body: &[u8],
+) -> Vec<(HeaderName, HeaderValue)> {
+    let since = now().duration_since(SystemTime::UNIX_EPOCH);
+    let (unix_s, secret) = (since.unwrap_or_default().as_secs(), secret.expose());
+    let standard = signature::standard(secret, &id, unix_s, body);
+    vec![
+        (IDEMPOTENCY_KEY, visible(id.clone())),
+        (ATTEMPT, attempt.into()),
+        (SIGNATURE, visible(signature::header(secret, unix_s, body))),
+        (WEBHOOK_ID, visible(id)),
+        (WEBHOOK_TIMESTAMP, unix_s.into()),
+        (WEBHOOK_SIGNATURE, visible(standard)),
+    ]
+}
+
+fn visible(text: String) -> HeaderValue {
+    HeaderValue::try_from(text).expect("it is visible ASCII")
 }
 
 /// Returns the text and the data in a JSON response.

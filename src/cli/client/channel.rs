@@ -20,9 +20,9 @@ use super::nodes::Nodes;
 #[derive(Debug, clap::Args)]
 pub struct ChannelName {
     /// The server's name or id
-    server: String,
+    pub server: String,
     /// The channel's name or id
-    channel: String,
+    pub channel: String,
 }
 
 pub struct Channel<'a> {

@@ -24,6 +24,7 @@ mod send;
 mod settings;
 mod state;
 mod stream;
+mod subscriptions;
 mod tail;
 
 use std::process::ExitCode;
@@ -55,6 +56,9 @@ pub enum Command {
     Settings(Arguments<settings::Options>),
     /// Show a server's usage and quota, or change the quota.
     Quota(Arguments<quota::Options>),
+    /// List, create and delete the durable subscriptions with which backends follow all channels.
+    #[command(subcommand)]
+    Subscriptions(subscriptions::Command),
     /// Print a channel's last messages, and then follow new messages and changes.
     ///
     /// If a node fails, the command continues on another without a gap.
@@ -115,6 +119,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::Channels(arguments) => arguments.execute(directory::channels),
         Command::Settings(arguments) => arguments.execute(settings::run),
         Command::Quota(arguments) => arguments.execute(quota::run),
+        Command::Subscriptions(command) => subscriptions::run(command),
         Command::Tail(arguments) => arguments.execute(tail::run),
         Command::Send(arguments) => arguments.execute(send::run),
         Command::Edit(arguments) => arguments.execute(change::edit),

@@ -146,9 +146,18 @@ impl Nodes {
     pub async fn fetch_observed<T: DeserializeOwned>(
         &self,
         request: &Request,
+        observe: impl FnMut(&Error),
+    ) -> Result<Response<T>, Error> {
+        self.fetch_with(request, &mut self.retry(), observe).await
+    }
+
+    /// Works like [`Nodes::fetch_observed`], for as long as `retry` allows.
+    pub async fn fetch_with<T: DeserializeOwned>(
+        &self,
+        request: &Request,
+        retry: &mut Retry<'_>,
         mut observe: impl FnMut(&Error),
     ) -> Result<Response<T>, Error> {
-        let mut retry = self.retry();
         loop {
             match self.current().fetch(request).await {
                 Ok(response) => {

@@ -7,6 +7,7 @@ mod cluster;
 pub(crate) mod format;
 mod history;
 pub(crate) mod memory;
+mod subscriptions;
 mod usage;
 mod work;
 
@@ -37,6 +38,7 @@ use crate::api::memory::Memory;
 pub use agenda::*;
 pub use cluster::*;
 pub use history::*;
+pub use subscriptions::*;
 pub use usage::*;
 pub use work::*;
 

@@ -13,6 +13,7 @@ use accord_machine::directory;
 use accord_machine::directory::deletion;
 use accord_machine::directory::moves;
 use accord_machine::directory::roster;
+use accord_machine::directory::subscriptions;
 use tokio::sync::watch;
 
 use super::runner::Controller;
@@ -33,6 +34,8 @@ pub(crate) struct Revisions {
     pub(crate) quotas: u64,
     pub(crate) roster: u64,
     pub(crate) level: u64,
+    /// Also follows the creation and deletion of channels, once the cluster has had a subscription.
+    pub(crate) subscriptions: u64,
 }
 
 impl Revisions {
@@ -44,6 +47,10 @@ impl Revisions {
             quotas: directory::quotas::revision(rows)?,
             roster: roster::of(rows)?.map_or(0, |roster| roster.revision),
             level: directory::level(rows)?.into(),
+            subscriptions: match subscriptions::revision(rows)? {
+                0 => 0,
+                _ => subscriptions::version(rows)?.iter().sum(),
+            },
         })
     }
 }

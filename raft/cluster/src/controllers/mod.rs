@@ -24,6 +24,7 @@ pub(crate) mod retention;
 pub(crate) mod roster;
 pub(crate) mod runner;
 pub(crate) mod scrub;
+pub(crate) mod subscriptions;
 pub(crate) mod usage;
 pub(crate) mod vitals;
 pub(crate) mod voters;

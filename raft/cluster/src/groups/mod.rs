@@ -1,6 +1,7 @@
 //! All groups of a node: the registry of awake groups, the opening of replicas, and directory lookups.
 
 pub(crate) mod agenda;
+pub(crate) mod backlog;
 pub(crate) mod content_hash;
 mod damaged;
 pub(crate) mod directory;
@@ -49,6 +50,7 @@ use crate::api::ReadError;
 use crate::budget::Budget;
 use crate::context::Context;
 use crate::fair::PoolUsage;
+use crate::groups::backlog::Backlog;
 use crate::groups::elections::Elections;
 use crate::groups::feed::Feeds;
 use crate::groups::group::Group;
@@ -74,6 +76,7 @@ pub(crate) struct Groups {
     pub(crate) feeds: Arc<Feeds>,
     position_rounds: Arc<PositionRounds>,
     pub(crate) timers: Arc<Timers>,
+    pub(crate) backlog: Arc<Backlog>,
     pub(crate) elections: Arc<Elections>,
     /// The number of the directory's deletions whose groups have stopped on this node.
     pub(crate) deletions_stopped: watch::Sender<u64>,
@@ -127,6 +130,7 @@ impl Groups {
             feeds: Arc::default(),
             position_rounds: Arc::default(),
             timers: Arc::clone(timers),
+            backlog: Backlog::new(ctx, timers),
             elections: Elections::new(ctx, timers),
             deletions_stopped: watch::Sender::new(deletions),
             recently_opened: Mutex::default(),
@@ -205,6 +209,11 @@ impl Groups {
         group.open_replica().is_none()
             && group.can_serve_locally()
             && self.openings.is_overloaded(group.share())
+    }
+
+    /// Whether the replica, open or closed, lost its state and has not recovered yet.
+    pub(crate) fn lacks_state(&self, id: GroupId) -> bool {
+        self.recovery.may_have_lost_state(id)
     }
 
     /// Returns the usage of the pools that this crate owns, by name.

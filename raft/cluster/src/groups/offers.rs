@@ -94,6 +94,13 @@ impl Offers {
         }
     }
 
+    /// Waits until this node has work for the topic.
+    pub(crate) async fn wait_for_own(&self, topic: Topic) {
+        let mut has_work = self.with_slot(topic, |slot| slot.has_work.subscribe());
+        // A slot with a receiver is never removed.
+        let _ = has_work.wait_for(|it| *it).await;
+    }
+
     fn with_slot<T>(&self, topic: Topic, use_slot: impl FnOnce(&Slot) -> T) -> T {
         let mut topics = lock(&self.topics);
         if topics.slots.len() >= TOPICS_MIN.max(2 * topics.kept) {

@@ -108,6 +108,7 @@ impl Groups {
             Arc::clone(&self.timers),
             Arc::clone(&ctx.clocks),
             ctx.store.recent(),
+            self.backlog.opening(id),
         ));
         let opening = Opening {
             may_campaign: !recovering

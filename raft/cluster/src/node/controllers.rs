@@ -25,6 +25,7 @@ use crate::controllers::repairs;
 use crate::controllers::retention;
 use crate::controllers::roster;
 use crate::controllers::scrub;
+use crate::controllers::subscriptions;
 use crate::controllers::usage;
 use crate::controllers::vitals;
 use crate::controllers::voters;
@@ -74,6 +75,10 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     runner.spawn_when(erasure::floors::Reclaim::start(erasure.clone()));
     runner.spawn_when(usage::meter::Meter::start(services.usage.clone()));
     runner.spawn_when(usage::exchange::Exchange::start(services.usage.clone(), directory.clone()));
+
+    // Durable subscriptions.
+    runner.spawn(subscriptions::leading::LedChannels::new(groups.clone()));
+    runner.spawn_when(subscriptions::sweep::Sweep::start(directory.clone(), transport.alive_changes()));
 
     // The nodes, and the placement of replicas.
     runner.spawn_when(roster::FollowRoster::start(directory.clone()));

@@ -29,6 +29,7 @@ mod start;
 pub(crate) mod state;
 mod state_hash;
 mod status;
+mod subscriptions;
 mod usage;
 mod work;
 pub(crate) mod write;

@@ -29,6 +29,7 @@ use crate::controllers::recovery::news;
 use crate::controllers::repairs;
 use crate::controllers::retention::preview;
 use crate::controllers::scrub;
+use crate::controllers::subscriptions;
 use crate::controllers::usage;
 use crate::controllers::vitals::monitor;
 use crate::groups::disk_space;
@@ -102,6 +103,9 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(offers::AwaitOffer, serve::status::offer)
         .inline(work::TakeJob, work::serve_take)
         .task(agenda::cancel::CancelJobs, agenda::cancel::serve)
+        .task(subscriptions::take::TakeBatches, subscriptions::take::serve)
+        .inline(subscriptions::take::ReturnBatches, subscriptions::take::serve_return)
+        .task(subscriptions::lag::ReadLag, subscriptions::lag::serve)
 }
 
 /// The service that the transport calls for requests and link events.

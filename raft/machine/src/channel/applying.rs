@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::index::{AcceptedSlots, ChangeRecord, IndexRow, RecordKind};
 use super::message::{Change, Committed, Message};
-use super::ops::Original;
+use super::ops::{Acknowledged, Original};
 use super::values::results::ResultKeys;
 use crate::Pos;
 
@@ -15,6 +15,7 @@ pub(super) struct Applying {
     pub(super) committed: Committed,
     /// The ids of the jobs that the batch has cancelled.
     pub(super) cancelled: Vec<[u8; 16]>,
+    pub(super) acknowledged: Vec<Acknowledged>,
     /// The messages of the earlier entry that was read last. Consecutive changes often refer to the same entry.
     pub(super) originals: Vec<Original>,
     /// The size of the texts that edits have written.
@@ -40,6 +41,7 @@ impl Applying {
                 ..Committed::empty(after)
             },
             cancelled: Vec::new(),
+            acknowledged: Vec::new(),
             originals: Vec::new(),
             edited_bytes: 0,
             compared: 0,

@@ -516,6 +516,7 @@ fn holds_or_removes_text(command: &Command<'_>) -> bool {
             | Command::Cancel(_)
             | Command::Ban(_)
             | Command::CopyBans(_)
+            | Command::Acknowledge(_)
             | Command::React(_)
             | Command::Stop(_)
             | Command::ExpireStream(_)

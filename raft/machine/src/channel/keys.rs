@@ -32,6 +32,7 @@
 //! | State | `1b` (seq / 16) u64 BE | a block of packed idempotency keys, see `window/block.rs` |
 //! | State | `1c` generation u64 BE, bucket u8 | the index of those blocks, see `window/index.rs` |
 //! | State | `1d` seq u64 BE, number u64 BE | a job's checkpoint (number 0), or an append to its draft, see `agenda/work.rs` |
+//! | State | `1e` slot u8 | the cursor of a subscription, see `cursors.rs` |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -72,6 +73,7 @@ const COPIED_BANS_TAG: u8 = 0x19;
 const KEY_BLOCK_TAG: u8 = 0x1b;
 const KEY_BUCKET_TAG: u8 = 0x1c;
 const JOB_TEXT_TAG: u8 = 0x1d;
+const CURSOR_TAG: u8 = 0x1e;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
 pub(super) const MESSAGE_TAGS: [u8; 6] = [
@@ -127,6 +129,10 @@ pub(super) fn key_bucket(generation: u64, bucket: u8) -> Vec<u8> {
 
 pub(super) fn ban(user: &str) -> Vec<u8> {
     tagged(BAN_TAG, user.as_bytes())
+}
+
+pub(super) fn cursor(slot: u8) -> Vec<u8> {
+    vec![CURSOR_TAG, slot]
 }
 
 pub(super) fn copied_bans() -> Vec<u8> {

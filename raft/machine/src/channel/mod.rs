@@ -17,6 +17,9 @@ mod change_keys;
 mod change_tests;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod client;
+#[cfg(test)]
+mod cursor_tests;
+mod cursors;
 mod demand;
 mod erasure;
 mod expiry;
@@ -62,6 +65,7 @@ pub use agenda::{
     Work, job, job_detail, jobs, next_scheduled_time, scheduled, scheduled_after, scheduled_until,
     stream_deadlines,
 };
+pub use cursors::{CLOCK_ERROR_MS, Eras, Unread, time_after};
 pub use demand::{Demand, Repeat, Replacement};
 pub use erasure::{Blanker, Review, floor_row, leaves_text, trimmed_rows};
 pub use expiry::{expired_through, oldest_timestamp};
@@ -179,6 +183,7 @@ impl ChannelMachine {
                 Ok((response, stored))
             })?;
         applied.cancelled = std::mem::take(&mut applying.cancelled);
+        applied.acknowledged = std::mem::take(&mut applying.acknowledged);
 
         window::delete_expired(overlay, head, keys_added)?;
         packed_keys.finish_batch(overlay, head, head.seq - head_before)?;

@@ -49,6 +49,13 @@ impl Included {
         through: Pos { seq: 0, change: 0 },
     };
 
+    /// Requests every change that is not superseded, so that an event does not depend on where pages end. Only the
+    /// node that reads uses it.
+    pub const NOTHING: Included = Included {
+        after_seq: u64::MAX,
+        through: Pos { seq: 0, change: 1 },
+    };
+
     fn has(&self, record: &ChangeRecord) -> bool {
         record.kind != RecordKind::Trimmed
             && record.seq > self.after_seq
@@ -110,8 +117,9 @@ impl History<'_> {
             through: self.head.pos(),
         };
         let is_included = |record: &ChangeRecord| {
-            if included == Some(Included::NO_REACTIONS)
-                && matches!(record.kind, RecordKind::Reaction { .. })
+            if included == Some(Included::NOTHING)
+                || included == Some(Included::NO_REACTIONS)
+                    && matches!(record.kind, RecordKind::Reaction { .. })
             {
                 return false;
             }

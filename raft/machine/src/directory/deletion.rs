@@ -20,7 +20,7 @@ use super::quotas::{self, Quota};
 use super::rules::{self, Change, List, Scope};
 use super::{
     CHANNEL_VERSION, Channel, Object, Record, channel_of_group, channel_rows, generations, get,
-    moves, next_group, put, scan, settings,
+    moves, next_group, put, scan, settings, subscriptions,
 };
 use crate::{MachineError, Overlay, Row, View, codec};
 
@@ -162,6 +162,7 @@ pub(super) fn delete(
     object: Object,
     record: Record,
     key: Option<[u8; 16]>,
+    now_ms: u64,
 ) -> Result<(), MachineError> {
     let mut holders = Holders::default();
     match record {
@@ -171,24 +172,29 @@ pub(super) fn delete(
             log(rows, Deletion::Server(server.id))?;
             quotas::set(rows, server.id, Quota::default())?;
             super::agents::remove_all(rows, server.id)?;
+            subscriptions::remove_all(rows, server.id)?;
         }
         Record::Channel(place, channel) => {
-            remove_channel(rows, keys::channel(&place), &channel, &mut holders)?;
+            remove_channel(rows, keys::channel(&place), &channel, &mut holders, now_ms)?;
         }
     }
     settings::remove(rows, object);
     generations::remove(rows, object)?;
-    purge_after(rows, object, Tombstone { key, holders }, &[]).map(drop)
+    purge_after(rows, object, Tombstone { key, holders }, &[], now_ms).map(drop)
 }
 
 /// Takes the next step of an object's purge, if that has not finished.
-pub(super) fn purge(rows: &mut Overlay<'_>, object: Object) -> Result<(), MachineError> {
+pub(super) fn purge(
+    rows: &mut Overlay<'_>,
+    object: Object,
+    now_ms: u64,
+) -> Result<(), MachineError> {
     let key = ObjectRow::Purge.of(object);
     let Some(after) = get::<Vec<u8>>(rows, &key, VERSION, "purge")? else {
         return Ok(());
     };
     let tombstone = tombstone(rows, object)?.ok_or(MachineError::Row("tombstone"))?;
-    if purge_after(rows, object, tombstone, &after)? {
+    if purge_after(rows, object, tombstone, &after, now_ms)? {
         rows.delete(Table::State, key);
     }
     Ok(())
@@ -201,6 +207,7 @@ fn purge_after(
     object: Object,
     mut tombstone: Tombstone,
     after: &[u8],
+    now_ms: u64,
 ) -> Result<bool, MachineError> {
     let mut found = Vec::new();
     for prefix in keys::leftovers(object) {
@@ -214,7 +221,7 @@ fn purge_after(
         put(rows, ObjectRow::Purge.of(object), VERSION, last);
     }
     for row in found {
-        remove_leftover(rows, row, &mut tombstone.holders)?;
+        remove_leftover(rows, row, &mut tombstone.holders, now_ms)?;
     }
     put(rows, ObjectRow::Tombstone.of(object), VERSION, &tombstone);
     Ok(is_done)
@@ -224,12 +231,13 @@ fn remove_leftover(
     rows: &mut Overlay<'_>,
     (key, value): Row,
     holders: &mut Holders,
+    now_ms: u64,
 ) -> Result<(), MachineError> {
     match keys::parse_leftover(&key).ok_or(MachineError::Row("rule list"))? {
         Leftover::Channel => {
             let channel = codec::decode_record(CHANNEL_VERSION, &value);
             let channel = channel.map_err(|_| MachineError::Row("channel"))?;
-            remove_channel(rows, key, &channel, holders)?;
+            remove_channel(rows, key, &channel, holders, now_ms)?;
         }
         Leftover::Rule(_, Scope::Channel(server, channel), user)
             if members::relation(rows, user, (server, channel))?.is_some() =>
@@ -257,7 +265,9 @@ fn remove_channel(
     key: Vec<u8>,
     channel: &Channel,
     holders: &mut Holders,
+    now_ms: u64,
 ) -> Result<(), MachineError> {
+    subscriptions::record_deletion(rows, channel, now_ms)?;
     rows.delete(Table::State, key);
     rows.delete(Table::State, keys::channel_id(&channel.id));
     rows.delete(Table::State, keys::group(channel.group));

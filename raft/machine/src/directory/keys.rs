@@ -54,6 +54,10 @@
 //! | `3f` scope, name | an agent of a server |
 //! | `40` day u64 BE, caller (16 bytes) | the number of calls of an agent by a user |
 //! | `40` day u64 BE, caller, message (16 bytes each) | a counted call |
+//! | `41` scope | the subscriptions of a server or of the cluster |
+//! | `42` scope, subscription (16 bytes), group u64 BE | a deleted channel that the subscription has not reported |
+//! | `43` | the revision of the last change to a subscription |
+//! | `44` | the number of deleted channels that subscriptions have reported |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -112,6 +116,10 @@ const QUOTA_CHANGE_TAG: u8 = 0x3c;
 const REPLACED_TAG: u8 = 0x3e;
 const AGENT_TAG: u8 = 0x3f;
 const AGENT_CALLS_TAG: u8 = 0x40;
+const SUBSCRIPTIONS_TAG: u8 = 0x41;
+const UNDELIVERED_TAG: u8 = 0x42;
+const SUBSCRIPTION_REVISION_TAG: u8 = 0x43;
+const ACKNOWLEDGED_DELETIONS_TAG: u8 = 0x44;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -299,6 +307,33 @@ pub(super) fn all_agent_calls() -> KeyRange {
     KeyRange::with_prefix(vec![AGENT_CALLS_TAG], None)
 }
 
+pub(super) fn subscriptions(scope: Scope) -> Vec<u8> {
+    scoped(SUBSCRIPTIONS_TAG, scope, &[])
+}
+
+pub(super) fn all_subscriptions() -> KeyRange {
+    KeyRange::with_prefix(vec![SUBSCRIPTIONS_TAG], None)
+}
+
+/// Returns the key of a subscription's deleted channel, or without a group the prefix of all of them.
+pub(super) fn undelivered(scope: Scope, subscription: &[u8; 16], group: Option<u64>) -> Vec<u8> {
+    let mut key = scoped(UNDELIVERED_TAG, scope, subscription);
+    key.extend(group.into_iter().flat_map(u64::to_be_bytes));
+    key
+}
+
+pub(super) fn all_undelivered(after: Option<&[u8]>) -> KeyRange {
+    KeyRange::with_prefix(vec![UNDELIVERED_TAG], after)
+}
+
+pub(super) fn subscription_revision() -> Vec<u8> {
+    vec![SUBSCRIPTION_REVISION_TAG]
+}
+
+pub(super) fn acknowledged_deletions() -> Vec<u8> {
+    vec![ACKNOWLEDGED_DELETIONS_TAG]
+}
+
 pub(super) fn quota_revision() -> Vec<u8> {
     vec![QUOTA_REVISION_TAG]
 }
@@ -436,6 +471,7 @@ pub(super) fn leftovers(object: Object) -> Vec<Vec<u8>> {
         ];
         prefixes.extend(of_channels.map(|tag| key(tag, &[&[2], &server])));
         prefixes.push(key(CHANNEL_TAG, &[&server]));
+        prefixes.push(scoped(UNDELIVERED_TAG, object.scope(), &[]));
     }
     prefixes.sort();
     prefixes

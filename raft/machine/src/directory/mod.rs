@@ -26,6 +26,7 @@ pub mod restore;
 pub mod roster;
 pub mod rules;
 pub mod settings;
+pub mod subscriptions;
 #[cfg(test)]
 mod tests;
 pub mod visibility;
@@ -98,6 +99,8 @@ pub const QUOTA_LEVEL: u32 = 11;
 pub const REPLACEMENT_LEVEL: u32 = 11;
 /// The feature level that introduced leases, streamed replies and the agents of servers.
 pub const WORK_LEVEL: u32 = 11;
+/// The feature level that introduced durable subscriptions.
+pub const SUBSCRIPTIONS_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

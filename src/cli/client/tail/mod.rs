@@ -7,6 +7,7 @@
 //! - Without changes, every result is a message, as scripts expect.
 
 mod printer;
+mod subscription;
 mod transcript;
 
 use std::cell::Cell;
@@ -35,6 +36,7 @@ use super::nodes::Retry;
 use super::output::Output;
 use super::output::note;
 use super::progress::Progress;
+use super::subscriptions;
 use printer::Printer;
 
 /// The interval at which an idle stream checks whether standard output is still open.
@@ -47,8 +49,16 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    #[command(flatten)]
-    channel: ChannelName,
+    /// The server's name or id
+    #[arg(required_unless_present = "subscription")]
+    server: Option<String>,
+    /// The channel's name or id
+    #[arg(required_unless_present = "subscription")]
+    channel: Option<String>,
+    /// Print and acknowledge the events of this subscription of the cluster, or of SERVER if that is given
+    #[arg(long, value_name = "NAME", value_parser = subscriptions::parse_name)]
+    #[arg(conflicts_with_all = ["channel", "last", "after", "changes", "no_changes"])]
+    subscription: Option<String>,
     /// Start with this many earlier messages
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 10)]
     last: u64,
@@ -74,7 +84,16 @@ pub struct Options {
 }
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
-    let channel = options.channel.resolve(nodes).await?;
+    if let Some(name) = &options.subscription {
+        let list = subscriptions::path_of(nodes, options.server.as_deref()).await?;
+        return subscription::run(nodes, output, &format!("{list}/{name}"), !options.no_follow)
+            .await;
+    }
+    let [server, channel] = [&options.server, &options.channel].map(|name| {
+        name.clone()
+            .expect("clap requires it without a subscription")
+    });
+    let channel = ChannelName { server, channel }.resolve(nodes).await?;
     channel.set_era_if_unknown(options.era.clone());
     let head = channel.head().await?;
     let with_changes = options.changes || !(options.no_changes || output.is_json);

@@ -11,11 +11,12 @@ use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
 
 /// Spawns the task that starts an election when the leader is lost, re-admits followers when this node wins, and
-/// reports to the agenda whether this node leads. The task exits the process if the replica fails.
+/// reports to the agenda and the backlog whether this node leads. The task exits the process if the replica fails.
 pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &Arc<Replica>) {
     let mut changes = replica.consensus.leader_changes();
     let (id, node, group) = (group.id, elections.ctx.node(), group.downgrade());
     let (elections, mut released) = (Arc::downgrade(elections), replica.released());
+    let backlog = replica.tap.backlog.clone();
     let following = async move {
         let mut led_term = None;
         let mut had_leader = false;
@@ -48,6 +49,9 @@ pub(super) fn begin(elections: &Arc<Elections>, group: &GroupHandle, replica: &A
                 });
             }
             let leads = (leadership.confirmed() == Some(node)).then_some(leadership.term());
+            if leads != led_term || leads.is_none() {
+                backlog.leader_changed(leadership.confirmed());
+            }
             if leads.is_some() && leads != led_term {
                 tracing::debug!(group = id.0, term = leadership.term(), "leads a group");
                 if let Some(elections) = elections.upgrade() {

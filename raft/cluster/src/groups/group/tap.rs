@@ -1,4 +1,4 @@
-//! Publishes a replica's committed messages to this node's sockets and to other nodes' feeds.
+//! Publishes a replica's committed messages to this node's sockets, to other nodes' feeds and to subscriptions.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use accord_machine::AgendaSummary;
 use accord_machine::Committed;
 use accord_machine::Message;
 use accord_machine::Pos;
+use accord_machine::channel::Acknowledged;
 use accord_machine::channel::Change;
 use accord_machine::channel::ChangeKind;
 use accord_runtime::lock::lock;
@@ -18,6 +19,7 @@ use accord_storage::MemoryReservation;
 use tokio::sync::watch;
 
 use crate::api::Delivery;
+use crate::groups::backlog::ReplicaReports;
 use crate::groups::timers::Timers;
 use crate::groups::timers::waits;
 use crate::health::clocks::Clocks;
@@ -38,6 +40,13 @@ pub(crate) struct DeliveryBuffer {
     clocks: Arc<Clocks>,
     recent: Mutex<Recent>,
     heads: Arc<watch::Sender<Pos>>,
+    pub(crate) backlog: ReplicaReports,
+}
+
+impl Drop for DeliveryBuffer {
+    fn drop(&mut self) {
+        self.backlog.closed();
+    }
 }
 
 #[derive(Default)]
@@ -91,6 +100,7 @@ impl DeliveryBuffer {
         timers: Arc<Timers>,
         clocks: Arc<Clocks>,
         recent: &Arc<MemoryPool>,
+        backlog: ReplicaReports,
     ) -> Self {
         DeliveryBuffer {
             delivery,
@@ -102,6 +112,7 @@ impl DeliveryBuffer {
                 kept: MemoryReservation::of(recent),
             }),
             heads,
+            backlog,
         }
     }
 
@@ -147,6 +158,7 @@ impl Commits for DeliveryBuffer {
         self.delivery.committed(self.group, batch);
         // Publish the head last, so that a reader that sees it also finds the batch.
         self.heads.send_replace(batch.through);
+        self.backlog.committed();
     }
 
     fn announce(&self) {
@@ -166,6 +178,10 @@ impl Commits for DeliveryBuffer {
 
     fn cancelled(&self, jobs: &[[u8; 16]]) {
         self.timers.cancelled(self.group, jobs);
+    }
+
+    fn acknowledged(&self, cursors: &[Acknowledged]) {
+        self.backlog.acknowledged(cursors, self.pos());
     }
 
     fn has_listeners(&self) -> bool {

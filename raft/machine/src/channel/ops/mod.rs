@@ -3,6 +3,7 @@
 //! Invariant: an operation that adds a message contains the whole message and returns it from
 //! [`ChannelOp::message`]. An index row and its log entry are then enough to read the message again.
 
+mod acknowledge;
 mod act;
 mod answer;
 mod appends;
@@ -21,6 +22,7 @@ mod stream;
 mod transact;
 mod trim;
 
+pub use acknowledge::*;
 pub use act::*;
 pub use appends::*;
 pub use attempt::*;
@@ -87,6 +89,7 @@ commands! {
         CopyBans(CopyBans<'a>),
         ClaimLease(ClaimLease),
         Act(Act<'a>),
+        Acknowledge(Acknowledge),
     }
 }
 

@@ -33,7 +33,8 @@ impl DirectoryOp for Delete<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let key = self.key.as_ref().map(fingerprint);
         if let Some(record) = record(state.rows, self.object)? {
-            return deletion::delete(state.rows, self.object, record, key).map(Ok);
+            return deletion::delete(state.rows, self.object, record, key, state.head.clock_ms)
+                .map(Ok);
         }
         Ok(match deletion::tombstone(state.rows, self.object)? {
             Some(tombstone) if key.is_some() && tombstone.key == key => Ok(()),
@@ -60,6 +61,6 @@ impl Operation for Purge {
 
 impl DirectoryOp for Purge {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        deletion::purge(state.rows, self.object).map(Ok)
+        deletion::purge(state.rows, self.object, state.head.clock_ms).map(Ok)
     }
 }

@@ -13,6 +13,7 @@ mod membership;
 mod profile;
 mod replace;
 mod rule;
+mod subscription;
 mod update;
 
 pub use agent::*;
@@ -28,6 +29,7 @@ pub use membership::*;
 pub use profile::*;
 pub use replace::*;
 pub use rule::*;
+pub use subscription::*;
 pub use update::*;
 
 use super::{Head, keys};
@@ -65,6 +67,9 @@ commands! {
         Replace(Replace),
         SetAgent(SetAgent<'a>),
         CountCall(CountCall),
+        Subscribe(Subscribe<'a>),
+        Unsubscribe(Unsubscribe<'a>),
+        AcknowledgeDeletion(AcknowledgeDeletion),
     }
 }
 

@@ -1,0 +1,146 @@
+//! The backlog's side of a sweep: it hands out closed groups to examine, and takes the findings.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+
+use accord_machine::directory::subscriptions::DeletedChannel;
+use accord_machine::directory::subscriptions::SubscriptionId;
+use accord_runtime::lock::lock;
+use accord_storage::GroupId;
+use accord_storage::GroupSet;
+
+use super::Backlog;
+use super::Behind;
+use super::Kind;
+
+/// The result of comparing a closed replica with the subscriptions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) group: GroupId,
+    /// `None` if the channel is deleted, or its record cannot be read.
+    pub(crate) server: Option<[u8; 16]>,
+    /// Whether a subscription may be behind, although another node may deliver to it.
+    pub(crate) stays_marked: bool,
+    /// The subscriptions to which this node delivers, with the time of their oldest event.
+    pub(crate) own: Vec<(SubscriptionId, u64)>,
+}
+
+impl Backlog {
+    /// Adds the marks from before the restart.
+    pub(crate) fn load_marks(&self, stored: &GroupSet) {
+        lock(&self.state).marked.insert_all(stored);
+    }
+
+    pub(crate) fn marked(&self) -> GroupSet {
+        lock(&self.state).marked.clone()
+    }
+
+    pub(crate) fn take_closed(&self) -> GroupSet {
+        std::mem::take(&mut lock(&self.state).closed)
+    }
+
+    /// Returns up to `limit` groups of one queue's overflow.
+    pub(crate) fn take_refill(&self, limit: usize) -> Vec<GroupId> {
+        let state = &mut *lock(&self.state);
+        while let Some(id) = state.to_refill.pop_first() {
+            let groups = state.queues.get_mut(&id).map(|it| it.refill(limit));
+            if let Some(groups) = groups.filter(|it| !it.is_empty()) {
+                // The findings may change no queue.
+                state.to_refill.insert(id);
+                return groups;
+            }
+        }
+        Vec::new()
+    }
+
+    /// Begins to examine these groups, and returns those that are closed. The others report by themselves.
+    pub(crate) fn begin_sweep(&self, groups: BTreeSet<GroupId>) -> Vec<GroupId> {
+        let state = &mut *lock(&self.state);
+        state.was_open = GroupSet::default();
+        let (open, closed) = groups
+            .into_iter()
+            .partition(|it| state.open.contains_key(it));
+        let open: Vec<GroupId> = open;
+        for id in &state.to_refill {
+            let Some(queue) = state.queues.get_mut(id) else {
+                continue;
+            };
+            for group in open
+                .iter()
+                .filter(|it| queue.has_overflowed(**it))
+                .collect::<Vec<_>>()
+            {
+                queue.remove_overflow(*group);
+                if state.open[group].is_leader {
+                    state.unchecked.insert(*group);
+                    self.leader_work.notify_one();
+                }
+            }
+        }
+        closed
+    }
+
+    pub(crate) fn record(&self, finding: &Finding) {
+        let (group, subscriptions) = (finding.group, self.subscriptions());
+        let state = &mut *lock(&self.state);
+        if state.open.contains_key(&group) || state.was_open.contains(group) {
+            return;
+        }
+        if finding.stays_marked {
+            self.mark(&mut state.marked, group);
+        } else if state.marked.remove(group) {
+            self.ctx.store.set_marked(group, false);
+        } else {
+            // Only a marked group has events in a queue.
+            return;
+        }
+        let Some(server) = finding.server else {
+            for id in subscriptions.iter().map(|it| it.id) {
+                self.with_queue(state, id, |queue| queue.dismiss(group));
+            }
+            return;
+        };
+        for id in subscriptions.of_server(server).map(|it| it.id) {
+            let own = finding.own.iter().find(|(own, _)| *own == id);
+            self.with_queue(state, id, |queue| match own {
+                Some(&(_, since_ms)) => queue.add(Behind {
+                    group,
+                    server,
+                    since_ms,
+                    kind: Kind::Asleep,
+                }),
+                None => queue.dismiss(group),
+            });
+        }
+    }
+
+    /// Replaces the deleted channels in all queues. `before` lists the subscriptions that had any, and is updated.
+    pub(crate) fn set_deleted(
+        &self,
+        deleted: &[DeletedChannel],
+        before: &mut BTreeSet<SubscriptionId>,
+    ) {
+        let mut groups: BTreeMap<_, BTreeSet<_>> =
+            before.iter().map(|id| (*id, BTreeSet::new())).collect();
+        for channel in deleted {
+            let group = GroupId(channel.group);
+            groups
+                .entry(channel.subscription)
+                .or_default()
+                .insert(group);
+            let behind = Behind {
+                group,
+                server: channel.server,
+                since_ms: channel.deleted_ms,
+                kind: Kind::Deleted,
+            };
+            self.add(channel.subscription, behind);
+        }
+        for (id, kept) in &groups {
+            self.with_queue(&mut lock(&self.state), *id, |queue| {
+                queue.retain_deleted(|group| kept.contains(&group));
+            });
+        }
+        *before = deleted.iter().map(|it| it.subscription).collect();
+    }
+}
