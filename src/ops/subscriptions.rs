@@ -21,6 +21,7 @@ use axum::http::StatusCode;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use tokio::time::Instant;
+use uuid::Uuid;
 
 use super::app::App;
 use super::app::Phase;
@@ -86,7 +87,9 @@ pub struct Definition {
     endpoint: Option<String>,
     /// A definition cannot name an address or narrow its scope, and its author must not believe that it has.
     url: Option<serde::de::IgnoredAny>,
-    channels: Option<serde::de::IgnoredAny>,
+    #[serde(alias = "channels")]
+    channel: Option<serde::de::IgnoredAny>,
+    server: Option<Uuid>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -309,9 +312,12 @@ impl Definition {
                 "does not exist: name an \"endpoint\" of cluster.toml",
             ));
         }
-        if self.channels.is_some() {
+        if self.server.is_some_and(|it| Some(it.into_bytes()) != server) {
+            return Err(invalid("server", "differs from the path, which decides the scope"));
+        }
+        if self.channel.is_some() {
             return Err(invalid(
-                "channels",
+                "channel",
                 "does not exist: a subscription has all channels of its scope",
             ));
         }

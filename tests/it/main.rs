@@ -9,6 +9,7 @@
 // Tests may unwrap: a panic is how they fail.
 #![allow(clippy::unwrap_used, clippy::large_futures)]
 
+mod subscriptions;
 mod support;
 
 mod access;

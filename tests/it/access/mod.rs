@@ -17,6 +17,7 @@ mod relays;
 mod reloads;
 mod restrictions;
 mod rights;
+mod subscriptions;
 mod tls;
 mod tokens;
 

@@ -60,6 +60,16 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE S/agents/{name}", "{}", "~username"),
     ("POST S/agents/{name}/claim", "{}", "~username"),
     ("POST /api/agents/{name}/claim", "{}", "~username"),
+    ("PUT /api/subscriptions/{name}", "{}", "direct ~username"),
+    ("DELETE /api/subscriptions/{name}", "{}", "~username"),
+    ("POST /api/subscriptions/{name}/pull", "{}", "~username"),
+    ("POST /api/subscriptions/{name}/ack", r#"{"receipts":[]}"#, "~username"),
+    ("POST /api/subscriptions/{name}/nack", r#"{"receipts":[]}"#, "~username"),
+    ("PUT S/subscriptions/{name}", "{}", "direct ~username"),
+    ("DELETE S/subscriptions/{name}", "{}", "~username"),
+    ("POST S/subscriptions/{name}/pull", "{}", "~username"),
+    ("POST S/subscriptions/{name}/ack", r#"{"receipts":[]}"#, "~username"),
+    ("POST S/subscriptions/{name}/nack", r#"{"receipts":[]}"#, "~username"),
     ("DELETE C/scheduled/{scheduled}", "{}", ""),
     ("PUT /api/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
     ("PUT S/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
@@ -92,7 +102,8 @@ const FRAMES: &[(&str, &str)] = &[
 const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api base began cluster_id data delete end entries groups id index \
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
     Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
-    system_prompt triggers until usage wait_ms";
+    system_prompt triggers until usage wait_ms \
+    delay_ms endpoint events_max from receipts types";
 
 /// Returns each restriction with a value that differs from the current one. Capitalized names are headers.
 fn restrictions() -> serde_json::Map<String, Value> {

@@ -24,6 +24,7 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         _ if ["/api", "/livez", "/readyz"].contains(&path) => return None,
         "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
+        _ if has("/subscriptions") => "manage",
         _ if has("/jobs/{job}/") => return None,
         _ if path.ends_with("/claim") => "work",
         "GET" if path.ends_with("/usage") || path.ends_with("{name}") => "manage",
@@ -53,7 +54,7 @@ fn needs_anonymous_manage(method: &str, path: &str) -> bool {
     .any(|last| path.ends_with(last));
     let is_dev_change = ["/api/dev/nodes", "/api/dev/nodes/{node}"].contains(&path);
     method != "GET"
-        && (is_object || path.starts_with("/api/cluster/") || is_dev_change)
+        && (is_object || path.contains("/subscriptions/") || path.starts_with("/api/cluster/") || is_dev_change)
         && path != "/api/cluster/upgrade"
 }
 
@@ -119,7 +120,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                 let body = if path.ends_with("/direct") {
                     r#"{"users":["bea"]}"#
                 } else if method.starts_with('P') {
-                    r#"{"message":"new","seq":1,"kind":"worker"}"#
+                    r#"{"message":"new","seq":1,"kind":"worker","receipts":[]}"#
                 } else {
                     ""
                 };
@@ -146,7 +147,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                         [200, 202, 204, 400, 409].contains(&answer.status),
                         "{route}"
                     );
-                } else if manages && (path.starts_with("/api/dev/") || path.ends_with("/claim")) {
+                } else if manages && (path.starts_with("/api/dev/") || path.contains("{name}/")) {
                     assert_eq!(answer.status, 404, "{route}");
                 } else if manages {
                     assert!((200..300).contains(&answer.status), "{route}");

@@ -9,7 +9,7 @@ mod failover;
 mod failures;
 mod later;
 mod replies;
-mod stage;
+pub mod stage;
 mod streamed;
 mod streaming;
 pub mod workers;

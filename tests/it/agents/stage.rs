@@ -8,9 +8,10 @@ use tokio::net::{TcpListener, TcpStream};
 use super::{BUILTIN, openai};
 use crate::support::{SOON, options, started};
 
-/// A cluster whose agents `hook` and `ask` call the test.
+/// A cluster whose agents `hook` and `ask`, and whose endpoint `sink`, call the test.
 pub struct Stage {
     pub cluster: Cluster,
+    pub configuration: String,
     listener: TcpListener,
     _secret: tempfile::NamedTempFile,
 }
@@ -36,12 +37,14 @@ impl Stage {
         let secret = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&secret, "hush").unwrap();
         let extra = format!(
-            "{BUILTIN}{}\n[[agent]]\nname = 'hook'\nkind = 'webhook'\nurl = '{url}'\nsecret_file = {:?}\n\
+            "{BUILTIN}{0}\n[[endpoint]]\nname = 'sink'\nurl = '{url}'\nsecret_file = {1:?}\nbackoff_ms = 20\ntimeout_ms = 600000\n\
+             [[agent]]\nname = 'hook'\nkind = 'webhook'\nurl = '{url}'\nsecret_file = {1:?}\n\
              context_messages = 3\nbackoff_ms = 20\ntimeout_ms = 600000\n{more}",
             openai("ask", &url, "shared = true"),
             secret.path()
         );
         Stage {
+            configuration: extra.clone(),
             cluster: started(ClusterOptions {
                 extra,
                 ..options(nodes)

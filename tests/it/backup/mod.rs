@@ -63,7 +63,7 @@ impl Backups {
         self.restored_as(options(nodes), flags).await
     }
 
-    async fn restored_as(&self, options: ClusterOptions, flags: &[&str]) -> Cluster {
+    pub async fn restored_as(&self, options: ClusterOptions, flags: &[&str]) -> Cluster {
         let cluster = unused_cluster_as(options);
         for node in cluster.ids() {
             stdout(self.restore(&cluster, node, flags));

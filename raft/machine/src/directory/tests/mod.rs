@@ -4,6 +4,7 @@ mod bans;
 mod lifecycle;
 mod membership;
 mod relations;
+mod subscriptions;
 
 use std::collections::BTreeMap;
 
