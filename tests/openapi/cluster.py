@@ -61,7 +61,7 @@ data_dir = "node-{node}"
 
 
 @contextmanager
-def running(folder):
+def running(folder, sections=""):
     """Gives the URL of a node once all are ready. Their data and logs go into the folder."""
     with ExitStack() as stack:
         agent = stack.enter_context(socket.socket())
@@ -71,7 +71,7 @@ def running(folder):
         ports = free_ports()
         apis = {node: next(ports) for node in NODES}
         config += "".join(NODE.format(node=node, api=apis[node], peer=next(ports)) for node in NODES)
-        (folder / "cluster.toml").write_text(config)
+        (folder / "cluster.toml").write_text(config + sections)
 
         log = folder / "nodes.log"
         output = stack.enter_context(log.open("a"))

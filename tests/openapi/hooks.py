@@ -20,11 +20,13 @@ CHANNEL = f"{SERVER}/channels/{IDS['channels']}"
 SEQ_IN_PATH = re.compile(f"(?<={CHANNEL}/messages/)[0-9]{{1,19}}(?=/|$)")
 ERA_IN_QUERY = re.compile(r"(?<![^&])era=[^&]*")
 AGENT_IN_PATH = re.compile("(?<=/agents/)[a-z][a-z0-9_-]{0,31}(?=/|$)")
+SUBSCRIPTION_IN_PATH = re.compile("(?<=/subscriptions/)[a-z0-9][a-z0-9_-]{0,63}(?=/|$)")
 JOB_IN_PATH = re.compile(f"{CHANNEL}/jobs/{UUID}(?=/)")
 LEASE = re.compile("[0-9a-fA-F]{48}")
 minted = set(IDS.values())
-# The agents that schemathesis has defined or deleted.
+# The agents and subscriptions that schemathesis has defined or deleted.
 written_agents = set()
+written_subscriptions = set()
 
 # These operations would delete, trim or end what the others need. They get a spare target, which is created
 # in this collection with this body.
@@ -118,13 +120,16 @@ RULES_BEYOND_SCHEMAS = [
     # Schemathesis opens no sockets.
     "This path takes WebSockets",
 ]
+# Schemathesis cannot know these values.
+PROBLEMS_BEYOND_SCHEMAS = ["/problems/unknown-endpoint", "/problems/unknown-receipt"]
 
 
 @schemathesis.hook
 def before_call(context, case, kwargs):
     """Replaces invented ids by real ones. Malformed ids stay, and so does one in sixteen, for the 404.
 
-    Likewise, most values of `seq` and `era`, names of agents and leases are replaced.
+    Likewise, most values of `seq` and `era`, names of agents and subscriptions, leases and receipts
+    are replaced.
     """
 
     def real(match):
@@ -147,6 +152,11 @@ def before_call(context, case, kwargs):
         path = with_lease(request, url, with_agent(case, url, path))
         if operation_id(case).startswith("claim"):
             prepare_claim(request, url, path)
+        path = with_subscription(case, url, path)
+        if operation_id(case).startswith("pull"):
+            shorten_wait(request)
+        if operation_id(case).startswith(("ack", "nack")):
+            replace_receipts(request, origin_of(url), path)
         request.url = url._replace(path=with_spare(case, url, path), query=query).geturl()
         return request
 
@@ -185,10 +195,50 @@ def prepare_claim(request, url, path):
     agent = path.split("/")[-2]
     if agent in ("cluster-worker", IDS["agents"]):
         command(origin_of(url), agent)
+    shorten_wait(request)
+
+
+def shorten_wait(request):
     with suppress(AttributeError, TypeError, ValueError):
         body = json.loads(request.body)
         if type(body.get("wait_ms")) is int and 0 < body["wait_ms"] <= 60_000:
             request.prepare_body(None, None, body | {"wait_ms": 1})
+
+
+def with_subscription(case, url, path):
+    """Lets most requests find a real subscription, and keeps definitions and deletions away from it."""
+    given = SUBSCRIPTION_IN_PATH.search(path)
+    if not given:
+        return path
+    name = given[0]
+    if case.method in ("PUT", "DELETE"):
+        written_subscriptions.add(name)
+        if name == IDS["subscriptions"]:
+            spared.add(url.path)
+            name = "spare"
+    elif not name.endswith("e") and (case.method != "GET" or name not in written_subscriptions):
+        name = IDS["subscriptions"]
+    return SUBSCRIPTION_IN_PATH.sub(name, path, 1)
+
+
+def replace_receipts(request, origin, path):
+    """Replaces a list of one string by the receipt of a real batch."""
+    subscription = path.rpartition("/")[0]
+    if subscription not in (f"{scope}/subscriptions/{IDS['subscriptions']}" for scope in ("/api", SERVER)):
+        return
+    with suppress(KeyError, TypeError, ValueError):
+        body = json.loads(request.body)
+        if type(body["receipts"]) is list and list(map(type, body["receipts"])) == [str]:
+            request.prepare_body(None, None, body | {"receipts": receipts_for(origin, path)})
+
+
+@cache
+def receipts_for(origin, path):
+    """Pulls the batch of a new channel, or an earlier one. Repeated acks and nacks succeed."""
+    assert cluster.post(f"{origin}{SERVER}/channels", name="events").ok
+    pull = cluster.post(f"{origin}{path.rpartition('/')[0]}/pull", wait_ms=30_000, lease_ms=3_600_000)
+    assert pull.ok, pull.text
+    return [batch["receipt"] for batch in pull.json()["batches"]]
 
 
 def with_lease(request, url, path):
@@ -283,5 +333,6 @@ def filter_failure(context, failure, case, response):
         return "consistency=stale" not in response.request.url
     if not isinstance(failure, RejectedPositiveData) or not response.content:
         return True
-    detail = response.json()["detail"]
-    return not any(rule in detail for rule in RULES_BEYOND_SCHEMAS)
+    problem = response.json()
+    is_beyond_schemas = any(rule in problem["detail"] for rule in RULES_BEYOND_SCHEMAS)
+    return not (is_beyond_schemas or problem["type"] in PROBLEMS_BEYOND_SCHEMAS)

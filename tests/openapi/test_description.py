@@ -3,6 +3,7 @@
 import json
 import re
 import tomllib
+from collections import Counter
 
 import openapi_spec_validator
 import pytest
@@ -18,6 +19,7 @@ from description import (
     frame_misfits,
     misfits,
     objects,
+    resolve,
 )
 
 # By the word after "text" on a code fence of protocol.md, and by how a line in it begins.
@@ -50,6 +52,30 @@ def routes():
 
 def test_the_file_is_valid_openapi():
     openapi_spec_validator.validate(DOCUMENT, cls=openapi_spec_validator.OpenAPIV31SpecValidator)
+
+
+def test_no_two_components_have_the_same_name():
+    """Generators derive a type from each name, whatever its section and its letter case."""
+    names = Counter(
+        re.sub(r"\W|_", "", name).lower() for it in DOCUMENT["components"].values() for name in it
+    )
+    assert [name for name, count in names.items() if count > 1] == []
+
+
+def test_a_generated_update_clears_no_field_by_default():
+    """Without `x-omitempty`, oapi-codegen sends null for a field that is not set."""
+
+    def fields(schema):
+        schema = resolve(schema)
+        yield from schema.get("properties", {}).items()
+        for base in schema.get("allOf", []):
+            yield from fields(base)
+
+    updates = [it["requestBody"] for (method, _), it in OPERATIONS.items() if method == "PATCH"]
+    found = [field for it in updates for field in fields(it["content"]["application/json"]["schema"])]
+    nullable = [(name, field) for name, field in found if not misfits(None, field)]
+    assert nullable
+    assert [name for name, field in nullable if not field.get("x-omitempty")] == []
 
 
 def test_the_version_is_the_programs():

@@ -60,7 +60,11 @@ def populate(url):
     scheduled = create(messages, username="ada", message="Good morning", deliver_at=tomorrow)
     agent = cluster.send("PUT", f"{url}/api/servers/{server}/agents/server-worker", {"kind": "worker"})
     assert agent.ok, agent.text
+    for scope in ("/api", f"/api/servers/{server}"):
+        subscription = cluster.send("PUT", f"{url}{scope}/subscriptions/shared", {"from": "start"})
+        assert subscription.ok, subscription.text
     return {
+        "subscriptions": "shared",
         "agents": agent.json()["name"],
         "servers": server,
         "channels": channel,
