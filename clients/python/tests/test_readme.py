@@ -9,7 +9,7 @@ def test_the_examples_run_as_printed(cluster):
     readme = (Path(__file__).parent.parent / "README.md").read_text()
     readme = re.sub(r"http://127.0.0.1:808(\d)", lambda url: cluster.urls[int(url[1]) - 1], readme)
     examples = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
-    script, bot, events, changes, stream, worker, state, private, logs = examples
+    script, bot, events, changes, stream, worker, mail, state, private, logs = examples
 
     def run(code):
         done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
@@ -22,6 +22,7 @@ def test_the_examples_run_as_printed(cluster):
     assert run(changes) == "now: Lunch at 1?\n(Reaction(key='+1', count=1, me=True),)\n"
     assert run(stream) == "One token at a time\n"
     assert run(worker) == "Checking… Order 7 costs 12. Refunded.\n"
+    assert run(mail) == "sample-script wrote One coffee\n"
     assert run(private) == "1 unread in plans\nThanks\n"
     assert run(state) == "{'moves': 1, 'turn': 'ada'}\n"
     assert run(logs) == "WARNING:root:the backup is late\n"

@@ -2,8 +2,10 @@
 
 from ._agents import AgentInfo, JobInfo, Question, Reply, TokenUsage
 from ._async import AsyncAccord
+from ._batches import Batch, BatchEvent, ChannelCreated, ChannelDeleted, SubscriptionInfo
 from ._changes import Appended, Change, Deleted, Edited, Gap, Position, Reacted, Trimmed
 from ._channel import AsyncChannel
+from ._consumer import AsyncConsumer
 from ._errors import (
     AccordError,
     ClosedError,
@@ -56,7 +58,7 @@ from ._stream import AsyncStream
 from ._subscription import AsyncSubscription
 from ._sync import Accord
 from ._sync_channel import Channel
-from ._sync_handles import MyChannels, Stream, Subscription, Watch
+from ._sync_handles import Consumer, MyChannels, Stream, Subscription, Watch
 from ._sync_worker import Job, Worker
 from ._tokens import Token
 from ._watch import AsyncWatch
@@ -71,22 +73,28 @@ __all__ = [
     "Appended",
     "AsyncAccord",
     "AsyncChannel",
+    "AsyncConsumer",
     "AsyncJob",
     "AsyncMyChannels",
     "AsyncStream",
     "AsyncSubscription",
     "AsyncWatch",
     "AsyncWorker",
+    "Batch",
+    "BatchEvent",
     "CaughtUp",
     "Change",
     "Channel",
     "ChannelAdded",
+    "ChannelCreated",
+    "ChannelDeleted",
     "ChannelInfo",
     "ChannelRemoved",
     "ChannelUpdated",
     "ClosedError",
     "ConflictError",
     "Connection",
+    "Consumer",
     "Deleted",
     "Edited",
     "EraChangedError",
@@ -124,6 +132,7 @@ __all__ = [
     "Stream",
     "StreamEndedError",
     "Subscription",
+    "SubscriptionInfo",
     "TlsError",
     "Token",
     "TokenUsage",

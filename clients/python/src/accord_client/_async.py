@@ -12,7 +12,9 @@ from typing import Any, Literal, Self
 from weakref import WeakValueDictionary
 
 from ._agents import AgentInfo, ReplyMode, Trigger
+from ._batches import EventType, Start, SubscriptionInfo
 from ._channel import AsyncChannel
+from ._consumer import LEASE_MS_DEFAULT, AsyncConsumer
 from ._core import Core
 from ._errors import AccordError, NotFoundError
 from ._http import Http, needs_route, parse_json, path_segment
@@ -246,7 +248,7 @@ class AsyncAccord:
 
     async def agents(self, server: str | None = None) -> list[AgentInfo]:
         """The cluster's agents, followed by those of the server."""
-        scope = "/api" if server is None else await self._server_path(server)
+        scope = await self._scope_path(server)
         with needs_route("a server's agents"):
             items = parse_json(await self._http.get(f"{scope}/agents"))
         return [AgentInfo.from_json(item) for item in items]
@@ -321,6 +323,60 @@ class AsyncAccord:
         """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
         await AsyncJob(self._http, webhook_request(body, headers))._run(handler)
 
+    async def set_subscription(
+        self,
+        name: str,
+        *,
+        server: str | None = None,
+        from_: Start | None = None,
+        types: EventType | Iterable[EventType] | None = None,
+        direct: bool = False,
+        endpoint: str | None = None,
+    ) -> SubscriptionInfo:
+        """Creates a durable subscription on a server, or on the cluster without `server`.
+
+        An existing one keeps its progress, and gets the new `types`, `direct` and `endpoint`.
+        """
+        names = None if types is None else name_list(types)
+        body = without_none(**{"from": from_}, types=names, direct=direct, endpoint=endpoint)
+        response = await self._http.write("PUT", await self._subscription_path(server, name), body)
+        return SubscriptionInfo.from_json(parse_json(response))
+
+    async def get_subscription(self, name: str, *, server: str | None = None) -> SubscriptionInfo:
+        """Reads a subscription and its lag."""
+        with needs_route("subscriptions"):
+            response = await self._http.get(await self._subscription_path(server, name))
+        return SubscriptionInfo.from_json(parse_json(response))
+
+    async def subscriptions(self, server: str | None = None) -> list[SubscriptionInfo]:
+        """Lists the subscriptions of a server, or of the cluster, with their lag."""
+        with needs_route("subscriptions"):
+            response = await self._http.get(f"{await self._scope_path(server)}/subscriptions")
+        return [SubscriptionInfo.from_json(item) for item in parse_json(response)]
+
+    async def delete_subscription(self, name: str, *, server: str | None = None) -> None:
+        """Deletes a subscription and its progress, if it exists."""
+        await self._http.write("DELETE", await self._subscription_path(server, name))
+
+    @asynccontextmanager
+    async def consume(
+        self,
+        name: str,
+        *,
+        server: str | None = None,
+        lease_ms: int = LEASE_MS_DEFAULT,
+        events_max: int | None = None,
+    ) -> AsyncIterator[AsyncConsumer]:
+        """Yields a subscription's batches. Asking for the next one acknowledges the previous.
+
+        When the block ends, a batch that is not acknowledged is given back.
+        """
+        consumer = await self._open_consumer(name, server, lease_ms, events_max)
+        try:
+            yield consumer
+        finally:
+            await consumer._close()
+
     @property
     def _http(self) -> Http:
         return self._core.registry.current().http
@@ -345,8 +401,21 @@ class AsyncAccord:
         path = f"{await self._agent_path(server, agent)}/claim"
         return AsyncWorker(self._http, path, handler, concurrency, lease_ms, drain)
 
+    async def _open_consumer(
+        self, name: str, server: str | None, lease_ms: int, events_max: int | None
+    ) -> AsyncConsumer:
+        path = await self._subscription_path(server, name)
+        return AsyncConsumer(self._http, path, lease_ms, events_max)
+
+    async def _scope_path(self, server: str | None) -> str:
+        return "/api" if server is None else await self._server_path(server)
+
+    async def _subscription_path(self, server: str | None, name: str) -> str:
+        scope = await self._scope_path(server)
+        return f"{scope}/subscriptions/{path_segment('the name of a subscription', name)}"
+
     async def _agent_path(self, server: str | None, name: str) -> str:
-        scope = "/api" if server is None else await self._server_path(server)
+        scope = await self._scope_path(server)
         return f"{scope}/agents/{path_segment('the name of an agent', name)}"
 
     async def _update(self, path: str, retention: object, **others: object) -> Json:

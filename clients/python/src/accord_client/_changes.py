@@ -78,12 +78,14 @@ class Trimmed(Model):
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """The watch missed events, so all earlier messages are out of date.
+    """Events were missed. In a watch, all earlier messages are then out of date.
 
     `problem` is "/problems/gone" after retention, or "/problems/era-changed" after a recovery.
+    In a batch, a gap after retention has the `oldest` seq that is still stored.
     """
 
     problem: str
+    oldest: int | None = None
 
 
 Change: TypeAlias = Edited | Deleted | Reacted | Appended | Trimmed

@@ -32,6 +32,8 @@ ANSWER_S_MAX = 8.0
 _CONNECT_S_MAX = 4.0
 # More requests wait outside httpx, whose pool slows down with the square of its queue.
 _REQUESTS_MAX = 16
+# Below the idle timeouts of proxies. A frozen node delays work by this plus a request's timeout.
+_POLL_WAIT_MS = 15_000
 _KEY_HEADER = "Idempotency-Key"
 # A repeated transaction returns its first result, so these prove that no attempt was applied.
 _REMEMBERED_PROBLEMS = {
@@ -227,6 +229,33 @@ class Http:
             timed_out.key = key
             raise timed_out from last
         raise last
+
+
+class LongPoll:
+    """A request that waits for work. It is retried through any outage."""
+
+    def __init__(self, http: Http, path: str, body: Json) -> None:
+        self._http = http
+        self._path = path
+        self._content = dumps(body | {"wait_ms": _POLL_WAIT_MS}).encode()
+        self._has_connected = False
+
+    async def send(self) -> httpx.Response:
+        http = self._http
+        retry = Retry(http.nodes, http.tokens)
+        retry.was_connected = self._has_connected
+        while True:
+            url, token = http.nodes.current, None
+            try:
+                token = await http.tokens.get()
+                headers = {"Content-Type": "application/json"} | authorization(token)
+                response = await http.attempt(
+                    "POST", url + self._path, self._content, headers, wait_s=_POLL_WAIT_MS / 1000
+                )
+                self._has_connected = True
+                return response
+            except AccordError as error:
+                await http.pause(retry.delay(error, url, token))
 
 
 def _unless_page(response: httpx.Response, path: str, key: str | None) -> httpx.Response:

@@ -8,12 +8,14 @@ from typing import Any, Literal, Self
 
 from ._agents import AgentInfo, ReplyMode, Trigger
 from ._async import TIMEOUT_S_DEFAULT, AsyncAccord
+from ._batches import EventType, Start, SubscriptionInfo
+from ._consumer import LEASE_MS_DEFAULT
 from ._errors import ClosedError
 from ._json import Json
 from ._loop import LoopThread
 from ._models import ChannelInfo, Membership, Quota, Retention, ServerInfo, Usage
 from ._sync_channel import Channel
-from ._sync_handles import MyChannels
+from ._sync_handles import Consumer, MyChannels
 from ._sync_worker import Handler, Worker, on_thread
 from ._tokens import Token
 from ._worker import CONCURRENCY_DEFAULT, DRAIN_S_DEFAULT
@@ -262,3 +264,54 @@ class Accord:
     ) -> None:
         """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
         self._loop.run(self._client.run_job(body, headers, on_thread(self._loop, handler)))
+
+    def set_subscription(
+        self,
+        name: str,
+        *,
+        server: str | None = None,
+        from_: Start | None = None,
+        types: EventType | Iterable[EventType] | None = None,
+        direct: bool = False,
+        endpoint: str | None = None,
+    ) -> SubscriptionInfo:
+        """Creates a durable subscription on a server, or on the cluster without `server`.
+
+        An existing one keeps its progress, and gets the new `types`, `direct` and `endpoint`.
+        """
+        setting = self._client.set_subscription(
+            name, server=server, from_=from_, types=types, direct=direct, endpoint=endpoint
+        )
+        return self._loop.run(setting)
+
+    def get_subscription(self, name: str, *, server: str | None = None) -> SubscriptionInfo:
+        """Reads a subscription and its lag."""
+        return self._loop.run(self._client.get_subscription(name, server=server))
+
+    def subscriptions(self, server: str | None = None) -> list[SubscriptionInfo]:
+        """Lists the subscriptions of a server, or of the cluster, with their lag."""
+        return self._loop.run(self._client.subscriptions(server))
+
+    def delete_subscription(self, name: str, *, server: str | None = None) -> None:
+        """Deletes a subscription and its progress, if it exists."""
+        self._loop.run(self._client.delete_subscription(name, server=server))
+
+    @contextmanager
+    def consume(
+        self,
+        name: str,
+        *,
+        server: str | None = None,
+        lease_ms: int = LEASE_MS_DEFAULT,
+        events_max: int | None = None,
+    ) -> Iterator[Consumer]:
+        """Yields a subscription's batches. Asking for the next one acknowledges the previous.
+
+        When the block ends, a batch that is not acknowledged is given back.
+        """
+        consumer = self._loop.run(self._client._open_consumer(name, server, lease_ms, events_max))
+        try:
+            yield Consumer(self._loop, consumer)
+        finally:
+            with suppress(ClosedError):
+                self._loop.run(consumer._close())

@@ -1,7 +1,12 @@
-"""Subscriptions, watches, streams and the user's channels for code without asyncio."""
+"""Subscriptions, watches, consumers, streams and the user's channels for code without asyncio."""
 
-from typing import Any
+import threading
+from contextlib import suppress
+from typing import Any, Self
 
+from ._batches import Batch
+from ._consumer import AsyncConsumer
+from ._errors import AccordError, ClosedError
 from ._loop import LoopThread
 from ._models import Answer, Event, Membership, Message, MyChannelsEvent, Presence, WatchEvent
 from ._my_channels import AsyncMyChannels
@@ -120,6 +125,52 @@ class MyChannels(Reader[MyChannelsEvent]):
     def channel(self, id: str) -> Membership | None:
         """Returns one of `channels`."""
         return self._channels.channel(id)
+
+
+class Consumer(Reader[Batch]):
+    """The batches of a subscription, from `Accord.consume`. Only one thread may read it."""
+
+    def __init__(self, loop: LoopThread, consumer: AsyncConsumer) -> None:
+        super().__init__(loop, consumer)
+        self._consumer = consumer
+        self._reader: threading.Thread | None = None
+
+    def __iter__(self) -> Self:
+        """Gives back the batch at which an earlier loop was left, as by a caught exception."""
+        self._check_reader()
+        with suppress(ClosedError):
+            self._loop.run(self._begin_loop())
+        return self
+
+    def get(self, timeout: float | None = None) -> Batch:
+        """Acknowledges the previous batch, and returns the next one.
+
+        Raises TimeoutError if none comes in time, and ClosedError after `stop`.
+        """
+        self._check_reader()
+        return super().get(timeout)
+
+    def ack(self, batch: Batch) -> None:
+        """Acknowledges a batch now. Raises ConflictError if its lease has expired."""
+        self._loop.run(self._consumer.ack(batch))
+
+    def nack(self, batch: Batch, delay_ms: int | None = None) -> None:
+        """Gives a batch back. It is sent again after `delay_ms`, or after a growing delay."""
+        self._loop.run(self._consumer.nack(batch, delay_ms))
+
+    def stop(self) -> None:
+        """Ends the iteration after the current batch. A signal handler may call it."""
+        self._consumer.stop()
+
+    async def _begin_loop(self) -> None:
+        self._taken.clear()
+        aiter(self._consumer)
+
+    def _check_reader(self) -> None:
+        # A second thread would acknowledge the batch that the first is still handling.
+        self._reader = self._reader or threading.current_thread()
+        if self._reader is not threading.current_thread():
+            raise AccordError("a consumer has one reader; open one for each thread")
 
 
 class Stream:

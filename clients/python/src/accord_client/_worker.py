@@ -3,18 +3,14 @@
 import asyncio
 from contextlib import suppress
 
-from ._errors import AccordError, ClosedError
-from ._http import Http, needs_route, parse_json
+from ._errors import ClosedError
+from ._http import Http, LongPoll, needs_route, parse_json
 from ._job import AsyncHandler, AsyncJob
-from ._json import Json, dumps, without_none
+from ._json import without_none
 from ._reader import LoopBound
-from ._retry import Retry
-from ._tokens import authorization
 
 CONCURRENCY_DEFAULT = 4
 DRAIN_S_DEFAULT = 30.0
-# Below the idle timeouts of proxies. A frozen node delays a job by this plus a request's timeout.
-_CLAIM_WAIT_MS = 15_000
 
 
 class AsyncWorker(LoopBound):
@@ -33,12 +29,10 @@ class AsyncWorker(LoopBound):
             raise ValueError("concurrency must be at least 1")
         super().__init__()
         self._http = http
-        self._path = path
+        self._claim = LongPoll(http, path, without_none(lease_ms=lease_ms))
         self._handler = handler
         self._concurrency = concurrency
-        self._body = dumps(without_none(wait_ms=_CLAIM_WAIT_MS, lease_ms=lease_ms)).encode()
         self._drain_s = drain
-        self._has_connected = False
         self._jobs: set[asyncio.Task[None]] = set()
         self._claiming = asyncio.create_task(self._claim_all())
         self._running = asyncio.create_task(self._run())
@@ -91,25 +85,8 @@ class AsyncWorker(LoopBound):
             while True:
                 if len(self._jobs) >= self._concurrency:
                     await asyncio.wait(self._jobs, return_when=asyncio.FIRST_COMPLETED)
-                elif request := await self._claim():
+                elif (response := await self._claim.send()).status_code != 204:
+                    request = parse_json(response)
                     job = asyncio.create_task(AsyncJob(self._http, request)._run(self._handler))
                     self._jobs.add(job)
                     job.add_done_callback(self._jobs.discard)
-
-    async def _claim(self) -> Json | None:
-        """Retries through any outage. Returns None if no job became ready."""
-        http = self._http
-        retry = Retry(http.nodes, http.tokens)
-        retry.was_connected = self._has_connected
-        while True:
-            url, token = http.nodes.current, None
-            try:
-                token = await http.tokens.get()
-                headers = {"Content-Type": "application/json"} | authorization(token)
-                response = await http.attempt(
-                    "POST", url + self._path, self._body, headers, wait_s=_CLAIM_WAIT_MS / 1000
-                )
-                self._has_connected = True
-                return None if response.status_code == 204 else parse_json(response)
-            except AccordError as error:
-                await http.pause(retry.delay(error, url, token))
