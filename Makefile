@@ -42,7 +42,7 @@ help: ## List the targets and variables
 	@echo "                    accord-jepsen (jepsen), benches/peers (bench-peers), or accord-load (bench-agents,"
 	@echo "                    -channels, -community, -distance, -gap, -overload, -retention, -timers, -users)"
 	@echo "  SUITE             the only suite to run (test): rust, sim, answers, openapi, python, install, tools, js,"
-	@echo "                    web, assistant or examples [all; with ARGS, rust]"
+	@echo "                    web, assistant, mirror or examples [all; with ARGS, rust]"
 	@echo "  NAME              tic-tac-toe, notes or agent (example); ARGS passes its options"
 	@echo "  CASES, ROUNDS     benchmark cases and number of rounds (bench, bench-peers) [all, 3]"
 	@echo "  SEED, NEMESIS, TIME, NODES, NETWORK"

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
 
-readonly SUITES=(rust sim answers openapi python install tools js web assistant examples)
+readonly SUITES=(rust sim answers openapi python install tools js web assistant mirror examples)
 # The single build of all tests except the simulation. Another selection of packages or features would compile
 # everything again. Planted bugs are inactive unless ACCORD_PLANTED is set; `make check` covers the build without them.
 readonly BUILD=(--workspace --features accord/planted-bugs ${CI:+--locked})
@@ -32,7 +32,7 @@ has_browser() {
 
 # Prints the tools that a suite needs and this machine lacks.
 missing() {
-    case "$1" in answers | openapi | python | install | tools | assistant) has_python || echo "Python 3.11 with venv" ;; esac
+    case "$1" in answers | openapi | python | install | tools | assistant | mirror) has_python || echo "Python 3.11 with venv" ;; esac
     case "$1" in js | web | tools | assistant | examples) has_browser || echo "Chromium and Node.js 20.11" ;; esac
 }
 
@@ -52,6 +52,7 @@ command_of() {
     js) "${run[@]}" clients/js/check "${@:2}" ;;
     web) "${run[@]}" web/check "${@:2}" ;;
     assistant) "${run[@]}" examples/assistant/check "${@:2}" ;;
+    mirror) "${run[@]}" examples/mirror/check "${@:2}" ;;
     examples) "${run[@]}" examples/check "${@:2}" ;;
     esac
 }
@@ -92,7 +93,7 @@ all_suites() {
     if suite build; then
         in_turn rust answers &
         pids+=($!)
-        in_turn js web assistant examples openapi python install tools &
+        in_turn js web assistant mirror examples openapi python install tools &
         pids+=($!)
     else
         status=1
