@@ -12,7 +12,7 @@ type Problem = {
     status: number;
     problem?: string;
     message: string;
-} & Partial<Pick<AccordError, "oldest" | "head" | "expected" | "versions">>;
+} & Partial<Pick<AccordError, "oldest" | "head" | "expected" | "versions" | "receipts">>;
 type StateFrame = {
     type: "state";
     pos: string;
@@ -121,6 +121,8 @@ declare class AccordError extends Error {
     expected: number | undefined;
     /** @type {Record<string, string | null> | undefined} With 412: the current version of each key in `if`. */
     versions: Record<string, string | null> | undefined;
+    /** @type {string[] | undefined} With 409: the receipts of a subscription that have expired. */
+    receipts: string[] | undefined;
 }
 
 type Options = {
@@ -771,10 +773,10 @@ declare class ReadMarks {
     constructor(settings: Settings, connection: Connection);
     /**
      * The live list of memberships, if the application uses one.
-     * @type {{has(id: string): boolean, advance(id: string, seq: number, head: number): void} | undefined}
+     * @type {{get(id: string): Membership | undefined, advance(id: string, seq: number, head: number): void} | undefined}
      */
     list: {
-        has(id: string): boolean;
+        get(id: string): Membership | undefined;
         advance(id: string, seq: number, head: number): void;
     } | undefined;
     /**
@@ -783,7 +785,7 @@ declare class ReadMarks {
      */
     set(mark: Mark): Promise<void>;
     /**
-     * Advances the mark to the user's own message, if the user is a member. It never fails.
+     * Advances the mark to the user's own message, if the user is a member and has read all before it. It never fails.
      * @param {Mark} mark
      */
     posted(mark: Mark): Promise<void>;
@@ -1038,6 +1040,11 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
      */
     get values(): Readonly<Record<string, any>>;
     /**
+     * `values` with this client's unconfirmed transactions that have only `set` and `delete`. Bind fields to it.
+     * @returns {Readonly<Record<string, any>>}
+     */
+    get optimisticValues(): Readonly<Record<string, any>>;
+    /**
      * The version of each key in `values`, for the `if` of a transaction.
      * @returns {Readonly<Record<string, string>>}
      */
@@ -1048,7 +1055,7 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
     whenCaughtUp(): Promise<void>;
     /**
      * Changes the key-value state atomically and exactly once. Rejects with status 412 and the current `versions`
-     * if a condition fails.
+     * if a condition fails. Waiting transactions that only `set` the same keys are merged, and share one result.
      * @param {Transaction} transaction
      * @param {{key?: string}} [options] A user's transactions with the same `key` take effect once.
      * @returns {Promise<TransactionResult>}

@@ -49,7 +49,12 @@ export function useThread(accord: Accord | undefined, server: string | undefined
 export type ChannelActions = Pick<Channel, "send" | "edit" | "delete" | "react" | "stop" | "search" | "sendTyping" | "loadOlder"> & Pick<Channel, "markRead" | "transact" | "signal"> & {
     stream(source: AsyncIterable<string> | Iterable<string>, options?: StreamOptions): Promise<Message>;
 };
-export type ValuesState = Pick<Channel, "values" | "versions" | "isCaughtUp"> & Pick<ChannelState, "error">;
+/**
+ * `values` includes this client's unconfirmed plain writes.
+ */
+export type ValuesState = Pick<Channel, "values" | "versions" | "isCaughtUp"> & Pick<ChannelState, "error"> & {
+    confirmedValues: Channel["values"];
+};
 import type { Accord } from "./accord.js";
 import type { ConnectionState } from "./accord.js";
 import type { MembershipsState } from "./accord.js";

@@ -12,7 +12,10 @@ import { useCallback, useEffect, useMemo, useRef, useSyncExternalStore } from "r
  * } ChannelActions
  */
 
-/** @typedef {Pick<Channel, "values" | "versions" | "isCaughtUp"> & Pick<ChannelState, "error">} ValuesState */
+/**
+ * @typedef {Pick<Channel, "values" | "versions" | "isCaughtUp"> & Pick<ChannelState, "error">
+ *   & {confirmedValues: Channel["values"]}} ValuesState `values` includes this client's unconfirmed plain writes.
+ */
 
 /** @type {ConnectionState} */
 const CONNECTING = { status: "connecting" };
@@ -27,12 +30,20 @@ const JOINING = {
   typing: [],
   answers: [],
 };
+const EMPTY = Object.create(null);
 /** @type {ValuesState} */
-const NO_VALUES = { values: Object.create(null), versions: Object.create(null), isCaughtUp: false };
+const NO_VALUES = { values: EMPTY, confirmedValues: EMPTY, versions: EMPTY, isCaughtUp: false };
 /** @type {ThreadState} */
 const LOADING = { status: "loading", replies: [], hasMore: false };
 /** @type {MembershipsState} */
 const NO_MEMBERSHIPS = { status: "loading", channels: [] };
+
+/**
+ * The listeners of all channel hooks. A channel's events come a microtask late. By then, React has reset a
+ * controlled field to its old value, which moves the caret to the end and aborts a composition.
+ * @type {Set<() => void>}
+ */
+const listeners = new Set();
 
 /**
  * @param {Accord | undefined} accord May be missing on a server, or before the user has signed in.
@@ -178,7 +189,9 @@ function channelStore(join) {
       const joined = join();
       const off = joined?.on("state", notify);
       channel = joined;
+      listeners.add(notify);
       return () => {
+        listeners.delete(notify);
         off?.();
         joined?.leave();
       };
@@ -187,8 +200,10 @@ function channelStore(join) {
     values() {
       if (!channel) return NO_VALUES;
       const { isCaughtUp, error } = channel.state;
-      if (channel.values !== values.values || isCaughtUp !== values.isCaughtUp || error !== values.error)
-        values = { values: channel.values, versions: channel.versions, isCaughtUp, error };
+      const { optimisticValues, values: confirmedValues, versions } = channel;
+      const isChanged = optimisticValues !== values.values || confirmedValues !== values.confirmedValues;
+      if (isChanged || isCaughtUp !== values.isCaughtUp || error !== values.error)
+        values = { values: optimisticValues, confirmedValues, versions, isCaughtUp, error };
       return values;
     },
     /** @type {ChannelActions} */
@@ -201,7 +216,11 @@ function channelStore(join) {
       stop: (seq) => hold((held) => held.stop(seq)),
       search: (query, options) => hold((held) => held.search(query, options)),
       markRead: (seq) => hold((held) => held.markRead(seq)),
-      transact: (transaction, options) => hold((held) => held.transact(transaction, options)),
+      transact(transaction, options) {
+        const result = hold((held) => held.transact(transaction, options));
+        for (const notify of listeners) notify();
+        return result;
+      },
       signal: (data) => channel?.signal(data),
       sendTyping: () => channel?.sendTyping(),
       loadOlder: async (limit) => channel?.loadOlder(limit) ?? [],

@@ -59,21 +59,59 @@ declare class AccordProvider extends StateEmitter<ProviderState, ProviderEvents>
      * @param {ProviderOptions} [options]
      */
     constructor(accord: Accord, server: string, channelId: string, doc: Y.Doc, options?: ProviderOptions);
+    /**
+     * The channel's id.
+     * @readonly
+     */
+    readonly roomname: string;
     /** @readonly */
     readonly doc: Y.Doc;
     /** @readonly */
     readonly awareness: Awareness;
+    /** Whether the provider is connected, and `doc` has all that is stored. */
+    get synced(): boolean;
+    get wsconnected(): boolean;
+    get wsconnecting(): boolean;
+    get shouldConnect(): boolean;
+    /**
+     * @template {keyof ProviderEvents} Name
+     * @param {Name} event
+     * @param {ProviderListener<Name>} listener
+     * @returns {() => void} Removes the listener.
+     */
+    on<Name extends keyof ProviderEvents>(event: Name, listener: ProviderListener<Name>): () => void;
+    /**
+     * @template {keyof ProviderEvents} Name
+     * @param {Name} event
+     * @param {ProviderListener<Name>} listener
+     * @returns {() => void} Removes the listener.
+     */
+    once<Name extends keyof ProviderEvents>(event: Name, listener: ProviderListener<Name>): () => void;
+    /**
+     * @template {keyof ProviderEvents} Name
+     * @param {Name} event
+     * @param {ProviderListener<Name>} listener
+     */
+    off<Name extends keyof ProviderEvents>(event: Name, listener: ProviderListener<Name>): void;
+    /** Joins the channel. It has no effect if the provider is connected or closed. */
+    connect(): void;
+    /** Leaves the channel until `connect` is called. The edits so far are still saved. */
+    disconnect(): void;
     /**
      * Resolves once the document is loaded and every local edit is saved. It waits through outages, and rejects if
      * edits cannot be saved.
      * @returns {Promise<void>}
      */
     flush(): Promise<void>;
-    /** Leaves the channel. Unsaved edits remain only in the document, so call `flush` first. */
+    /** Disconnects for good. The edits so far are still saved, unless the client is closed first. */
     destroy(): void;
     #private;
 }
 type ProviderOptions = {
+    /**
+     * With `false`, nothing is loaded or saved until `connect` is called.
+     */
+    connect?: boolean | undefined;
     /**
      * By default, the provider creates one.
      */
@@ -101,13 +139,27 @@ type ProviderState = {
      */
     error?: AccordError | undefined;
 };
+type CloseReason = {
+    code: number;
+    reason: string;
+};
 type ProviderEvents = {
     state: ProviderState;
-    /**
-     * A problem that does not stop the saving of edits.
-     */
     warning: AccordError;
+    status: {
+        status: "connecting" | "connected" | "disconnected";
+    };
+    sync: boolean;
+    synced: boolean;
+    "connection-close": CloseReason | null;
+    "connection-error": AccordError;
+    closed: CloseReason;
 };
+/**
+ * Only the events
+ *   `connection-close`, `connection-error` and `closed` pass the provider.
+ */
+type ProviderListener<Name extends keyof ProviderEvents> = (value: ProviderEvents[Name], provider: AccordProvider) => void;
 
 export { AccordProvider };
-export type { ProviderEvents, ProviderOptions, ProviderState };
+export type { CloseReason, ProviderEvents, ProviderListener, ProviderOptions, ProviderState };

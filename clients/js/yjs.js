@@ -1,19 +1,19 @@
 // A Yjs provider. It keeps a document in a channel's state, and shares cursors through signals.
+//
+// Editor bindings are written for y-websocket, so this has the same members and events, in the same order.
 
 import { Awareness } from "y-protocols/awareness";
-import * as Y from "yjs";
 import { AccordError } from "./accord.js";
 import { StateEmitter } from "./src/emitter.js";
-import { checkIntegers } from "./src/error.js";
-import { shareAwareness } from "./yjs/awareness.js";
-import { Link } from "./yjs/link.js";
-import { applyAll } from "./yjs/records.js";
-import { Store } from "./yjs/store.js";
+import { checkIntegers, parseId } from "./src/error.js";
+import { Session } from "./yjs/session.js";
 
-/** @import { Accord } from "./accord.js" */
+/** @import * as Y from "yjs" */
+/** @import { Accord, ConnectionState } from "./accord.js" */
 
 /**
  * @typedef {object} ProviderOptions
+ * @property {boolean} [connect] With `false`, nothing is loaded or saved until `connect` is called.
  * @property {Awareness} [awareness] By default, the provider creates one.
  * @property {number} [intervalMs] The least time between two transactions. Default: 125.
  * @property {number} [leaseMs] How long to wait for another client's stalled upload. Default: 10,000.
@@ -26,31 +26,47 @@ import { Store } from "./yjs/store.js";
  * @property {AccordError} [error] Why edits cannot be saved, or why the channel has closed.
  */
 
+/** @typedef {{code: number, reason: string}} CloseReason */
+
 /**
- * @typedef {object} ProviderEvents
- * @property {ProviderState} state
- * @property {AccordError} warning A problem that does not stop the saving of edits.
+ * @typedef {{
+ *   state: ProviderState,
+ *   warning: AccordError,
+ *   status: {status: "connecting" | "connected" | "disconnected"},
+ *   sync: boolean,
+ *   synced: boolean,
+ *   "connection-close": CloseReason | null,
+ *   "connection-error": AccordError,
+ *   closed: CloseReason,
+ * }} ProviderEvents
  */
 
-/** Waiting updates are merged at this number, so a long time offline costs little memory. */
-const PENDING_MAX = 100;
-/** The pause after a failed attempt to save. */
-const RETRY_MS = 1_000;
+/**
+ * @template {keyof ProviderEvents} Name
+ * @typedef {(value: ProviderEvents[Name], provider: AccordProvider) => void} ProviderListener Only the events
+ *   `connection-close`, `connection-error` and `closed` pass the provider.
+ */
+
 const TIMING_MS_MAX = 3_600_000;
+/** Accord's close codes are this plus an HTTP status. */
+const STATUS_CODES = 4000;
+const ABNORMAL = 1006;
 
 /** @extends {StateEmitter<ProviderState, ProviderEvents>} */
 export class AccordProvider extends StateEmitter {
-  #link;
-  #store;
-  /** @type {Uint8Array[]} The local updates that the cluster has not acknowledged, except those in flight. */
-  #pending = [];
-  /** Whether the document may have changes that are neither stored nor pending. */
-  #mustCompare = true;
-  #isRequested = false;
-  #isSaving = false;
-  #isCompacting = false;
-  /** @type {(() => void)[]} */
-  #cleanups;
+  #accord;
+  #server;
+  #timing;
+  #ownsAwareness;
+  /** @type {Session | undefined} The latest one. After `disconnect`, it may still be saving. */
+  #session;
+  /** @type {ProviderEvents["status"]["status"]} */
+  #status = "disconnected";
+  /** Whether the document was edited after `disconnect`. */
+  #hasLaterEdits = false;
+  #stopWatching = () => {};
+  /** @type {Set<{event: string, listener: unknown, remove(): void}>} */
+  #listeners = new Set();
 
   /**
    * Loads the channel's document into `doc`, and saves the content and all later edits of `doc`.
@@ -62,35 +78,94 @@ export class AccordProvider extends StateEmitter {
    */
   constructor(accord, server, channelId, doc, options = {}) {
     super({ status: "loading", isSaved: doc.store.clients.size === 0 });
-    const { intervalMs = 125, leaseMs = 10_000 } = options;
+    const { connect = true, intervalMs = 125, leaseMs = 10_000 } = options;
     checkIntegers({ intervalMs, leaseMs }, 1, TIMING_MS_MAX);
-    const channel = accord.channel(server, channelId, { state: true });
+    this.#accord = accord;
+    this.#server = parseId(server);
+    this.#timing = { intervalMs, leaseMs };
+    this.#ownsAwareness = !options.awareness;
+    /**
+     * The channel's id.
+     * @readonly
+     */
+    this.roomname = parseId(channelId);
     /** @readonly */
     this.doc = doc;
     /** @readonly */
     this.awareness = options.awareness ?? new Awareness(doc);
-    this.#link = new Link(channel, intervalMs);
-    this.#store = new Store(this.#link, { leaseMs, gc: doc.gc });
-
-    const destroy = () => this.destroy();
     doc.on("update", this.#onEdit);
-    doc.on("destroy", destroy);
-    this.#cleanups = [
-      channel.on("values", ({ snapshot }) => {
-        // After `accord recover`, the cluster may have lost edits that this client still has.
-        this.#mustCompare ||= Boolean(snapshot);
-        this.#receive();
-      }),
-      channel.on("caughtUp", () => this.#receive()),
-      channel.on("state", () => this.#followChannel()),
-      shareAwareness(channel, this.awareness, (error) => this.emit("warning", error)),
-      () => doc.off("update", this.#onEdit),
-      () => doc.off("destroy", destroy),
-      () => options.awareness ?? this.awareness.destroy(),
-      () => channel.leave(),
-    ];
-    // Another holder of the channel may have loaded the state already.
-    queueMicrotask(() => this.#receive());
+    doc.on("destroy", this.#onDestroy);
+    if (connect) this.connect();
+  }
+
+  /** Whether the provider is connected, and `doc` has all that is stored. */
+  get synced() {
+    return this.#status === "connected";
+  }
+
+  get wsconnected() {
+    return this.#status === "connected";
+  }
+
+  get wsconnecting() {
+    return this.#status === "connecting";
+  }
+
+  get shouldConnect() {
+    return this.#status !== "disconnected";
+  }
+
+  /**
+   * @template {keyof ProviderEvents} Name
+   * @param {Name} event
+   * @param {ProviderListener<Name>} listener
+   * @returns {() => void} Removes the listener.
+   */
+  on(event, listener) {
+    return this.#listen(event, listener, false);
+  }
+
+  /**
+   * @template {keyof ProviderEvents} Name
+   * @param {Name} event
+   * @param {ProviderListener<Name>} listener
+   * @returns {() => void} Removes the listener.
+   */
+  once(event, listener) {
+    return this.#listen(event, listener, true);
+  }
+
+  /**
+   * @template {keyof ProviderEvents} Name
+   * @param {Name} event
+   * @param {ProviderListener<Name>} listener
+   */
+  off(event, listener) {
+    for (const entry of this.#listeners)
+      if (entry.event === event && entry.listener === listener) entry.remove();
+  }
+
+  /** Joins the channel. It has no effect if the provider is connected or closed. */
+  connect() {
+    if (this.shouldConnect || this.state.status === "closed") return;
+    // The new session compares the document with the stored one, so it saves what the last one has not.
+    this.#session?.close();
+    const channel = this.#accord.channel(this.#server, this.roomname, { state: true });
+    this.#hasLaterEdits = false;
+    this.#setStatus("connecting");
+    this.#stopWatching = this.#accord.on("state", (state) => this.#onConnection(state));
+    this.#session = new Session(channel, this, this.#timing, {
+      update: (change) => this.update(this.#hasLaterEdits ? { ...change, isSaved: false } : change),
+      online: () => this.#setOnline(),
+      offline: () => this.#setOffline(),
+      closed: (error) => this.#onClosed(error),
+      warn: (error) => this.emit("warning", error),
+    });
+  }
+
+  /** Leaves the channel until `connect` is called. The edits so far are still saved. */
+  disconnect() {
+    this.#disconnect(null);
   }
 
   /**
@@ -102,8 +177,7 @@ export class AccordProvider extends StateEmitter {
     return new Promise((resolve, reject) => {
       const check = () => {
         const { status, isSaved, error } = this.state;
-        if (status === "closed")
-          reject(error ?? new AccordError("The provider is closed.", 0, "/problems/closed"));
+        if (status === "closed") reject(error ?? closedError());
         else if (error) reject(error);
         else if (isSaved && status !== "loading") resolve();
         else return;
@@ -111,18 +185,22 @@ export class AccordProvider extends StateEmitter {
       };
       const remove = this.on("state", check);
       this.update({ error: undefined });
-      this.#save();
+      this.#session?.save();
       check();
     });
   }
 
-  /** Leaves the channel. Unsaved edits remain only in the document, so call `flush` first. */
+  /** Disconnects for good. The edits so far are still saved, unless the client is closed first. */
   destroy() {
-    if (this.#link.isClosed) return;
-    this.#link.close();
+    if (this.state.status === "closed") return;
+    this.disconnect();
     this.update({ status: "closed" });
-    for (const cleanup of this.#cleanups) cleanup();
+    this.doc.off("update", this.#onEdit);
+    this.doc.off("destroy", this.#onDestroy);
+    if (this.#ownsAwareness) this.awareness.destroy();
   }
+
+  #onDestroy = () => this.destroy();
 
   /**
    * @param {Uint8Array} update
@@ -130,127 +208,92 @@ export class AccordProvider extends StateEmitter {
    */
   #onEdit = (update, origin) => {
     if (origin === this) return;
-    this.#pending.push(update);
-    if (this.#pending.length >= PENDING_MAX) this.#pending = [Y.mergeUpdates(this.#pending)];
     this.update({ isSaved: false });
-    this.#save();
+    if (this.shouldConnect) this.#session?.add(update);
+    else this.#hasLaterEdits = true;
   };
 
-  #receive() {
-    if (this.#link.isClosed) return;
-    const { updates, invalid } = this.#store.readNew();
-    for (const key of invalid) this.#warn(`The key ${key} holds no Yjs update, and was ignored.`);
-    try {
-      if (updates.length > 0) Y.transact(this.doc, () => this.#apply(updates), this, false);
-    } finally {
-      // An observer of the application may have thrown.
-      if (this.#mustCompare && this.#link.channel.isCaughtUp) this.#compare();
-      this.#followChannel();
-      // Another user may have made room.
-      if (updates.length > 0 && this.state.error?.status === 413) this.#save();
-    }
+  /** @param {ConnectionState} state */
+  #onConnection({ status, code, reason = "" }) {
+    if (status === "connecting" && code !== 1000)
+      this.emit("connection-error", new AccordError(reason, 0, "/problems/unreachable"));
   }
 
-  /** @param {Uint8Array[]} updates */
-  #apply(updates) {
-    try {
-      applyAll(this.doc, updates);
-    } catch (error) {
-      if (updates.length === 1) this.#warn(`An update could not be applied: ${error}`);
-      else for (const update of updates) this.#apply([update]);
-    }
+  #setOnline() {
+    if (this.#status !== "connecting") return;
+    this.update({ status: "online" });
+    this.#setStatus("connected");
+    this.#emitSync(true);
   }
 
-  #compare() {
-    this.#mustCompare = false;
-    const unsaved = this.#store.findUnsaved(this.doc);
-    if (unsaved) this.#pending.push(unsaved);
-    if (unsaved || !this.#isSaving) this.update({ isSaved: this.#pending.length === 0 });
-    this.#save();
+  #setOffline() {
+    if (!this.synced) return;
+    const { status, code = ABNORMAL, reason = "" } = this.#accord.state;
+    const rejoins = { code: ABNORMAL, reason: "the channel is joined again" };
+    this.#endSync(status === "connected" ? rejoins : { code, reason });
+    this.#setStatus("connecting");
   }
 
-  #followChannel() {
-    const { state, isCaughtUp } = this.#link.channel;
-    if (state.status === "closed") {
-      this.update({ error: state.error });
-      return this.destroy();
-    }
-    const isOnline = isCaughtUp && !this.#mustCompare;
-    if (this.state.status === (isOnline ? "online" : "offline")) return;
-    if (isOnline) {
-      this.update({ status: "online" });
-      this.#save();
-    } else if (this.state.status !== "loading") {
+  /** @param {AccordError} error */
+  #onClosed(error = closedError()) {
+    const reason = { code: error.status ? STATUS_CODES + error.status : 1000, reason: error.message };
+    this.update({ error });
+    this.#disconnect(reason);
+    this.destroy();
+    this.emit("closed", reason);
+  }
+
+  /** @param {CloseReason | null} reason */
+  #disconnect(reason) {
+    if (!this.shouldConnect) return;
+    this.#stopWatching();
+    this.#endSync(reason);
+    this.#session?.end();
+  }
+
+  /** @param {CloseReason | null} reason */
+  #endSync(reason) {
+    this.emit("connection-close", reason);
+    if (this.synced) {
       this.update({ status: "offline" });
+      this.#emitSync(false);
     }
+    this.#setStatus("disconnected");
   }
 
-  /** Sends the pending updates, one merged update at a time. After a permanent error, it waits for another call. */
-  async #save() {
-    this.#isRequested = true;
-    if (this.#isSaving) return;
-    this.#isSaving = true;
-    try {
-      while (this.#isRequested && this.#pending.length > 0 && this.state.status === "online") {
-        await this.#link.takeTurn();
-        this.#isRequested = false;
-        if (!(await this.#saveOnce())) await this.#link.sleep(RETRY_MS);
-      }
-    } catch (error) {
-      if (!this.#link.isClosed) throw error;
-    } finally {
-      this.#isSaving = false;
-    }
+  /** @param {ProviderEvents["status"]["status"]} status */
+  #setStatus(status) {
+    this.#status = status;
+    this.emit("status", { status });
   }
 
-  /** Returns whether the attempt succeeded. */
-  async #saveOnce() {
-    const update = Y.mergeUpdates(this.#pending.splice(0));
-    try {
-      await this.#store.save(update);
-    } catch (thrown) {
-      const error = toAccordError(thrown);
-      if (isTransient(error)) this.#isRequested = true;
-      // A later edit may have removed the cause. The next attempt decides that.
-      else if (this.#pending.length === 0) this.update({ error });
-      this.#pending.unshift(update);
-      return false;
-    }
-    this.update({ error: undefined, isSaved: this.#pending.length === 0 });
-    this.#compact();
-    return true;
+  /** @param {boolean} isSynced */
+  #emitSync(isSynced) {
+    this.emit("synced", isSynced);
+    this.emit("sync", isSynced);
   }
 
-  /** Runs beside the saving of edits. Only a client that has just written compacts, so readers never try. */
-  async #compact() {
-    if (this.#isCompacting || !this.#store.shouldCompact) return;
-    this.#isCompacting = true;
-    try {
-      await this.#store.compact();
-    } catch (thrown) {
-      const error = toAccordError(thrown);
-      if (!this.#link.isClosed && !isTransient(error)) this.emit("warning", error);
-    }
-    this.#isCompacting = false;
-  }
-
-  /** @param {string} message */
-  #warn(message) {
-    this.emit("warning", new AccordError(message, 0, "/problems/invalid-update"));
+  /**
+   * @param {keyof ProviderEvents} event
+   * @param {Function} listener
+   * @param {boolean} isOnce
+   */
+  #listen(event, listener, isOnce) {
+    const further = /^connection-|^closed$/.test(event) ? [this] : [];
+    const stop = super.on(event, (value) => {
+      if (isOnce) remove();
+      listener(value, ...further);
+    });
+    const remove = () => {
+      this.#listeners.delete(entry);
+      stop();
+    };
+    const entry = { event, listener, remove };
+    this.#listeners.add(entry);
+    return remove;
   }
 }
 
-/** @param {unknown} thrown */
-function toAccordError(thrown) {
-  return thrown instanceof AccordError
-    ? thrown
-    : new AccordError(String(thrown), 400, "/problems/invalid-update");
-}
-
-/**
- * Whether the lock was lost, the channel was recovered, or the client gave up during a long outage.
- * @param {AccordError} error
- */
-function isTransient({ status }) {
-  return [0, 408, 410, 412, 429, 500, 502, 503, 504, 507].includes(status);
+function closedError() {
+  return new AccordError("The provider is closed.", 0, "/problems/closed");
 }

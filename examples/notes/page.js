@@ -32,9 +32,6 @@ awareness.setLocalStateField("user", {
 addEventListener("beforeunload", (event) => {
   if (!provider.state.isSaved) event.preventDefault();
 });
-// This removes the cursor from the other pages at once. A page that returns from the browser's cache starts anew.
-addEventListener("pagehide", () => provider.destroy());
-addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
 
 await provider.flush();
 export const editor = new EditorView({

@@ -15,13 +15,14 @@ import {
 } from "./error.js";
 import { checkKey, fieldsOf, parseSignal, parseTransaction } from "./fields.js";
 import { History, PAGE_MAX } from "./history.js";
+import { isPlain } from "./overwrites.js";
 import { hasId, request, withQuery } from "./rest.js";
 import { checkRestrictions } from "./restrictions.js";
 import { throwIfAborted } from "./retry.js";
 import { pipe, Stream } from "./stream.js";
 import { Subscription } from "./subscription.js";
 import { Thread } from "./thread.js";
-import { dictionary, Values } from "./values.js";
+import { dictionary, Unconfirmed, Values } from "./values.js";
 
 /** @import { Entry } from "./frames.js" */
 /** @import { Page } from "./history.js" */
@@ -59,6 +60,7 @@ export class Channel extends StateEmitter {
   #keep;
   #backfill;
   #values = new Values();
+  #unconfirmed = new Unconfirmed();
   /** The oldest retained message, as far as this client knows. */
   #oldest = 1;
   /** Counts gaps. A page that was requested before one is discarded. */
@@ -138,6 +140,14 @@ export class Channel extends StateEmitter {
   }
 
   /**
+   * `values` with this client's unconfirmed transactions that have only `set` and `delete`. Bind fields to it.
+   * @returns {Readonly<Record<string, any>>}
+   */
+  get optimisticValues() {
+    return this.#unconfirmed.applyTo(this.values);
+  }
+
+  /**
    * The version of each key in `values`, for the `if` of a transaction.
    * @returns {Readonly<Record<string, string>>}
    */
@@ -163,7 +173,7 @@ export class Channel extends StateEmitter {
 
   /**
    * Changes the key-value state atomically and exactly once. Rejects with status 412 and the current `versions`
-   * if a condition fails.
+   * if a condition fails. Waiting transactions that only `set` the same keys are merged, and share one result.
    * @param {Transaction} transaction
    * @param {{key?: string}} [options] A user's transactions with the same `key` take effect once.
    * @returns {Promise<TransactionResult>}
@@ -175,7 +185,9 @@ export class Channel extends StateEmitter {
     checkKey(key);
     this.#checkOpen();
     const fields = { type: /** @type {const} */ ("transact"), nonce: key, ...parts };
-    const result = await this.#subscription.write(fields, parts.message?.thread).catch(async (error) => {
+    const written = this.#subscription.write(fields, parts.message?.thread);
+    if (isPlain(fields)) this.#showAhead(parts, written);
+    const result = await written.catch(async (error) => {
       // An older node takes the frame for a malformed one.
       throw error.status === 400 && (await this.#lacksState()) ? unsupported() : error;
     });
@@ -423,6 +435,17 @@ export class Channel extends StateEmitter {
     return this.#subscription.cursor === undefined ? 1 : this.#subscription.seq + 1;
   }
 
+  /**
+   * @param {Parameters<Unconfirmed["add"]>[0]} parts
+   * @param {Promise<{pos: string}>} written
+   */
+  async #showAhead(parts, written) {
+    const write = this.#unconfirmed.add(parts);
+    // No change follows a failed write, so it gets a position that has passed.
+    write.pos = (await written.catch(() => ({ pos: "0" }))).pos;
+    this.#update({});
+  }
+
   /** Reads an unused prefix, to learn whether the node has the route. */
   #lacksState() {
     return this.readState({ prefix: "\u{10ffff}" }).then(
@@ -613,6 +636,7 @@ export class Channel extends StateEmitter {
   /** @param {AccordError} error */
   #gap(error) {
     this.#gaps++;
+    this.#unconfirmed.confirm(undefined);
     this.#oldest = error.oldest ?? 1;
     this.#update({ messages: [], era: undefined, pos: undefined });
     for (const thread of this.#threads) thread.close(error);
@@ -655,6 +679,7 @@ export class Channel extends StateEmitter {
 
   /** @param {Partial<ChannelState>} change */
   #update(change) {
+    this.#unconfirmed.confirm(this.#isClosed ? undefined : this.#subscription.cursor);
     if (this.#isClosed) return;
     if (change.status === "closed") {
       change = { ...change, isCaughtUp: false };

@@ -26,12 +26,15 @@ export class AccordError extends Error {
     this.expected = undefined;
     /** @type {Record<string, string | null> | undefined} With 412: the current version of each key in `if`. */
     this.versions = undefined;
+    /** @type {string[] | undefined} With 409: the receipts of a subscription that have expired. */
+    this.receipts = undefined;
   }
 }
 
 /** @param {import("./frames.js").Problem} frame */
-export function errorOf({ message, status, problem, oldest, head, expected, versions }) {
-  return Object.assign(new AccordError(message, status, problem), { oldest, head, expected, versions });
+export function errorOf({ message, status, problem, oldest, head, expected, versions, receipts }) {
+  const fields = { oldest, head, expected, versions, receipts };
+  return Object.assign(new AccordError(message, status, problem), fields);
 }
 
 /** An older node would silently ignore fields such as `data`, `thread` and `private`. */

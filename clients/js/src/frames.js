@@ -4,7 +4,8 @@
 
 /**
  * @typedef {{status: number, problem?: string, message: string}
- *   & Partial<Pick<import("./error.js").AccordError, "oldest" | "head" | "expected" | "versions">>} Problem
+ *   & Partial<Pick<import("./error.js").AccordError, "oldest" | "head" | "expected" | "versions" | "receipts">>
+ * } Problem
  */
 /**
  * @typedef {{type: "state", pos: string, set: Record<string, any>, deleted: string[]}

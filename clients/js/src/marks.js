@@ -11,10 +11,13 @@ import { MY_CHANNELS } from "./memberships.js";
 import { asUser, isEmpty, listPage, request } from "./rest.js";
 import { abortable, backgroundTimeout, backoffMs, isTransient, Timer } from "./retry.js";
 
+/** @import { Membership } from "./types.js" */
+
 /**
  * @typedef {{id: string, path: string, era?: string, seq: number, head: number}} Mark
  * `head` is a `seq` that is known to exist, or 0 if the channel is not joined.
  */
+/** @typedef {Mark & {after: number}} Posts The user has posted all messages that follow `after`, up to `seq`. */
 /** @typedef {Mark & {failures: number, done: Promise<void>, settle(outcome?: Promise<void>): void}} Queued */
 
 /** The pause between two marks. */
@@ -27,8 +30,10 @@ const ATTEMPTS_MAX = 8;
 const FLUSH_MAX = 10;
 /** Without `accord.memberships()`, the minimum time between two lookups of the user's channels. */
 const LOOKUP_MS = 30_000;
-/** The number of channels with posts whose membership is unknown. */
+/** The number of channels with posts that wait for a lookup, or for the messages before them to be read. */
 const POSTS_MAX = 1_000;
+/** The page of a lookup, and as many other channels. */
+const KNOWN_MAX = 2_000;
 /** After `close`, the last marks may delay the program's exit by this long. */
 const CLOSING_MS = 2_000;
 const API_KEY_PREFIX = "acc_";
@@ -36,7 +41,7 @@ const API_KEY_PREFIX = "acc_";
 export class ReadMarks {
   /**
    * The live list of memberships, if the application uses one.
-   * @type {{has(id: string): boolean, advance(id: string, seq: number, head: number): void} | undefined}
+   * @type {{get(id: string): Membership | undefined, advance(id: string, seq: number, head: number): void} | undefined}
    */
   list;
   #settings;
@@ -48,10 +53,10 @@ export class ReadMarks {
   #inFlight = new Map();
   /** @type {BroadcastChannel | undefined} Shows a mark in the user's other tabs before it is stored. */
   #tabs;
-  /** @type {Map<string, Mark>} The latest post in each channel of which the user may not be a member. */
+  /** @type {Map<string, Posts>} Each channel's latest posts that have not advanced its mark. */
   #posts = new Map();
-  /** @type {{has(id: string): boolean}} The result of the last lookup. */
-  #members = new Set();
+  /** @type {Map<string, number>} The marks that the last lookup found, or that this client has set since. */
+  #known = new Map();
   #lookup = new Timer();
   /** @type {"due" | "running" | "waiting" | "unavailable"} */
   #lookupState = "due";
@@ -89,15 +94,17 @@ export class ReadMarks {
   set(mark) {
     this.#isUsed = true;
     this.list?.advance(mark.id, mark.seq, mark.head);
+    this.#note(mark);
     const { username, node } = this.#connection.state;
     this.#tabs?.postMessage({ ...mark, username, isJoined: Boolean(node && mark.head) });
     const done = this.#enqueue(mark, 0);
     this.#send();
+    this.#markPosts(mark.id);
     return done;
   }
 
   /**
-   * Advances the mark to the user's own message, if the user is a member. It never fails.
+   * Advances the mark to the user's own message, if the user is a member and has read all before it. It never fails.
    * @param {Mark} mark
    */
   async posted(mark) {
@@ -106,21 +113,21 @@ export class ReadMarks {
     // a guest's lookup, and write that to the audit log.
     const isWanted = token ? !token.startsWith(API_KEY_PREFIX) : this.#settings.cookie || this.#isUsed;
     if (!this.list && (!isWanted || this.#lookupState === "unavailable")) return;
-    if (this.#isMember(mark.id)) return this.set(mark).catch(() => {});
-    this.#posts.set(mark.id, mark);
+    const last = this.#posts.get(mark.id);
+    const continues = last && last.era === mark.era && last.seq === mark.seq - 1;
+    this.#posts.set(mark.id, { ...mark, after: continues ? last.after : mark.seq - 1 });
+    this.#markPosts(mark.id);
     if (this.#posts.size > POSTS_MAX) this.#posts.delete([...this.#posts.keys()][0]);
     this.#lookUp();
   }
 
   /** Catches up with a change of the memberships. */
   review() {
-    for (const [, { id, seq, head }] of [...this.#inFlight, ...this.#queue])
-      this.list?.advance(id, seq, head);
-    for (const [id, mark] of this.#posts) {
-      if (!this.#isMember(id)) continue;
-      this.#posts.delete(id);
-      this.set(mark).catch(() => {});
+    for (const [, mark] of [...this.#inFlight, ...this.#queue]) {
+      this.list?.advance(mark.id, mark.seq, mark.head);
+      this.#note(mark);
     }
+    for (const id of this.#posts.keys()) this.#markPosts(id);
   }
 
   /** Lets the next post look up the memberships, because this client may have added one. */
@@ -146,8 +153,23 @@ export class ReadMarks {
   };
 
   /** @param {string} id */
-  #isMember(id) {
-    return this.list?.has(id) || this.#members.has(id);
+  #markPosts(id) {
+    const posts = this.#posts.get(id);
+    const item = this.list?.get(id);
+    const read = item ? readSeqOf(item) : this.#known.get(id);
+    if (!posts || read === undefined || read < posts.after) return;
+    this.#posts.delete(id);
+    const { after, ...mark } = posts;
+    if (read < mark.seq) this.set(mark).catch(() => {});
+  }
+
+  /** @param {Mark} mark */
+  #note({ id, seq, head }) {
+    if (this.list) return;
+    const read = Math.max(this.#known.get(id) ?? 0, Math.min(seq, head));
+    this.#known.delete(id);
+    this.#known.set(id, read);
+    if (this.#known.size > KNOWN_MAX) this.#known.delete([...this.#known.keys()][0]);
   }
 
   async #lookUp() {
@@ -155,9 +177,8 @@ export class ReadMarks {
     this.#lookupState = "running";
     const posts = [...this.#posts];
     try {
-      const { items, next } = await listPage(this.#settings, MY_CHANNELS, { signal: this.#closed.signal });
-      // A longer list costs more than the marks that a node ignores.
-      this.#members = next ? { has: () => true } : new Set(items.map(({ id }) => id));
+      const { items } = await listPage(this.#settings, MY_CHANNELS, { signal: this.#closed.signal });
+      this.#known = new Map(items.map((item) => [item.id, readSeqOf(item)]));
       this.review();
       for (const [id, mark] of posts) if (this.#posts.get(id) === mark) this.#posts.delete(id);
     } catch (error) {
@@ -254,4 +275,12 @@ export class ReadMarks {
     );
     timer.clear();
   }
+}
+
+/**
+ * Messages that retention has removed count as read.
+ * @param {Membership} item
+ */
+function readSeqOf({ head, read_seq, unread }) {
+  return Math.max(read_seq, head - unread || 0);
 }

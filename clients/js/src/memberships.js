@@ -53,7 +53,7 @@ export class Memberships extends StateEmitter {
     this.#connection = connection;
     this.#marks = marks;
     marks.list = {
-      has: (id) => this.#items.has(id),
+      get: (id) => this.get(id),
       advance: (channel, seq, head) => this.#receive({ type: "marked", channel, seq, head }),
     };
     connection.wantsMe = true;

@@ -1,6 +1,7 @@
 // A channel's unacknowledged writes, in order. Each is settled once.
 
 import { AccordError } from "./error.js";
+import { combine, countMergeable } from "./overwrites.js";
 import { randomKey } from "./retry.js";
 
 /** @import { Saved } from "./saved.js" */
@@ -21,9 +22,13 @@ import { randomKey } from "./retry.js";
  * @property {string} [key]
  * @property {boolean} [on]
  * @property {Record<string, unknown>} [if] A transaction's conditions.
+ * @property {Record<string, unknown>} [set]
+ * @property {Record<string, unknown>} [add]
+ * @property {string[]} [delete]
  * @property {string} [era] The era of `seq`, `thread` or `if`. It is not sent.
  */
 /** @typedef {Fields & {nonce: string, timestamp: number}} Write */
+/** @typedef {{promise: Promise<any>, resolve(answer: any): void, reject(error: AccordError): void}} Caller */
 
 /** Far more than a person writes offline; a program should await its sends. */
 const PENDING_MAX = 1_000;
@@ -35,7 +40,7 @@ export class Outbox {
   writes = [];
   /** @type {readonly Pending[]} The writes that are whole messages. Only they are saved. */
   pending = [];
-  /** @type {Map<Write, {resolve(answer: any): void, reject(error: AccordError): void}>} */
+  /** @type {Map<Write, Caller>} */
   #callers = new Map();
   /** @type {Saved | undefined} */
   #saved;
@@ -60,6 +65,8 @@ export class Outbox {
    * @returns {Promise<any>} The fields of the ack.
    */
   add(fields) {
+    const replaced = this.#takeOverwritten(fields);
+    if (replaced.length > 0) fields = { ...fields, set: combine([...replaced, fields]) };
     if (this.writes.length >= PENDING_MAX) {
       throw new AccordError("Too many messages wait to be sent.", 429, "/problems/too-many-sends");
     }
@@ -73,7 +80,12 @@ export class Outbox {
       this.pending = [...this.pending, write];
       this.#saved?.add(write);
     }
-    return new Promise((resolve, reject) => this.#callers.set(write, { resolve, reject }));
+    // Merged writes share the first one's promise, so that no chain of promises grows.
+    const [caller = createCaller(), ...others] = replaced.flatMap((old) => this.#callers.get(old) ?? []);
+    for (const other of others) other.resolve(caller.promise);
+    for (const old of replaced) this.#callers.delete(old);
+    this.#callers.set(write, caller);
+    return caller.promise;
   }
 
   /**
@@ -125,6 +137,19 @@ export class Outbox {
     return this.#shift(staysSaved);
   }
 
+  /**
+   * Removes the unsent writes that a new one is merged with, and returns them.
+   * @param {Fields} fields
+   */
+  #takeOverwritten(fields) {
+    if (fields.nonce) return [];
+    const isFree = (/** @type {Write} */ write) => !this.#attempts.has(write) && this.hasNewNonce(write);
+    const start = this.writes.length - countMergeable(this.writes, fields, isFree);
+    const taken = this.writes.slice(start);
+    this.writes = this.writes.slice(0, start);
+    return taken;
+  }
+
   /** @param {boolean} staysSaved */
   #shift(staysSaved) {
     const [first] = this.writes;
@@ -143,6 +168,12 @@ export class Outbox {
  */
 export function isExpired(write) {
   return Date.now() - write.timestamp > AGE_MS_MAX;
+}
+
+function createCaller() {
+  const caller = /** @type {Caller} */ ({});
+  caller.promise = new Promise((resolve, reject) => Object.assign(caller, { resolve, reject }));
+  return caller;
 }
 
 /**

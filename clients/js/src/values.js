@@ -55,6 +55,51 @@ export class Values {
   }
 }
 
+/** The client's plain writes that `Values` does not have yet. */
+export class Unconfirmed {
+  /** @type {Map<string, {value: unknown, write: {pos?: string}}>} The last write of each key, with its position. */
+  #writes = new Map();
+  /** @type {{base: object, values: Record<string, any>} | undefined} */
+  #view;
+
+  /**
+   * @param {{set?: Record<string, unknown>, delete?: string[]}} parts
+   * @returns {{pos?: string}} The caller sets `pos` when the write is acknowledged.
+   */
+  add({ set = {}, delete: deleted = [] }) {
+    const write = {};
+    for (const key of deleted) this.#writes.set(key, { value: undefined, write });
+    for (const [key, value] of Object.entries(set)) this.#writes.set(key, { value, write });
+    this.#view = undefined;
+    return write;
+  }
+
+  /**
+   * Forgets the acknowledged writes up to a position. An ack can overtake its change, so it is not enough.
+   * @param {string | undefined} pos Without one, as after a gap, it forgets all acknowledged writes.
+   */
+  confirm(pos) {
+    for (const [key, { write }] of this.#writes) {
+      if (!write.pos || (pos && isAfter(write.pos, pos))) continue;
+      this.#writes.delete(key);
+      this.#view = undefined;
+    }
+  }
+
+  /** @param {Record<string, any>} base */
+  applyTo(base) {
+    if (this.#writes.size === 0) return base;
+    if (this.#view?.base !== base) {
+      this.#view = { base, values: dictionary(base) };
+      for (const [key, { value }] of this.#writes) {
+        if (value === undefined) delete this.#view.values[key];
+        else this.#view.values[key] = value;
+      }
+    }
+    return this.#view.values;
+  }
+}
+
 /**
  * Copies an object into one without a prototype, in which `__proto__` and `constructor` are ordinary keys.
  * @template T

@@ -342,7 +342,35 @@ test("a member's posts share marks, and the last one is sent at the close", asyn
   for (let seq = 1; seq <= 20; seq++) await post(script, channel, seq);
   script.accord.close();
   await script.tick(0);
-  assert.deepEqual([script.fetches().length, marks(script)], [3, [1, 20]]);
+  assert.deepEqual([script.fetches().length, marks(script)], [3, [3, 20]]);
+});
+
+test("a post leaves the unread messages before it unread", async (t) => {
+  const script = await scripted(t);
+  const list = await follow(script);
+  script.answers.push(page([item()]), done(), done());
+  const channel = await script.join({}, "5");
+  for (const seq of [6, 7]) await post(script, channel, seq);
+  await script.tick(1000);
+  assert.deepEqual([marks(script), counts(list)], [[], [[5, 2, 3]]]);
+  // The user's own posts follow the messages that are now read.
+  await script.accord.markRead(ID, ID, 5);
+  await wait(script, 1100);
+  assert.deepEqual([marks(script), counts(list)], [[5, 7], [[7, 7, 0]]]);
+});
+
+test("without a list, a post advances only a mark that directly precedes it", async (t) => {
+  const script = await scripted(t, { token: "sample" });
+  const channel = await script.join({}, "5");
+  script.answers.push(page([item()]), done(), done());
+  await post(script, channel, 6);
+  await wait(script, 1100);
+  assert.deepEqual(marks(script), []);
+  await channel.markRead();
+  await post(script, channel, 7);
+  await post(script, channel, 9);
+  await wait(script, 2200);
+  assert.deepEqual(marks(script), [6, 7]);
 });
 
 for (const [who, options, answers] of [

@@ -9,7 +9,8 @@ import { createWorld, read } from "./support/world.js";
 
 /** The README's components, once for each channel or thread that `show` is given. */
 async function application(urls) {
-  const examples = [...read("README.md").matchAll(/```jsx\n(.*?)```/gs)].map(([, code]) => code);
+  const [text] = read("README.md").split("## Yjs");
+  const examples = [...text.matchAll(/```jsx\n(.*?)```/gs)].map(([, code]) => code);
   const contents = `${examples.join("")}
     import { Accord } from "accord-client";
     import { StrictMode } from "react";
@@ -18,7 +19,7 @@ async function application(urls) {
     const root = createRoot(document.querySelector("main"));
     window.show = (channels) => root.render(
       <StrictMode>{channels.map((ids, key) => {
-        const View = ids.isCounter ? Counter : ids.seq ? Replies : ids.id ? Chat : Badges;
+        const View = ids.isTitle ? Title : ids.isCounter ? Counter : ids.seq ? Replies : ids.id ? Chat : Badges;
         return <View key={key} accord={accord} {...ids} />;
       })}</StrictMode>);`;
   const stdin = { contents, loader: "jsx", resolveDir: import.meta.dirname };
@@ -87,6 +88,27 @@ describe("the hooks", () => {
     for (const tab of tabs) await tab.getByRole("button", { name: "1 clicks" }).waitFor();
     await tabs[0].getByRole("button", { name: "Wave" }).click();
     await tabs[1].getByText("sample-a waves").waitFor();
+  });
+
+  it("keep what is typed into a bound field, and its caret, while the node is frozen", async () => {
+    const { cluster, channel } = world;
+    const page = await world.tab();
+    await page.addScriptTag({ content: await application(cluster.urls) });
+    await page.evaluate((channel) => show([{ ...channel, isTitle: true }]), channel);
+    const readState = () => cluster.request(`${channel.path}/state`);
+    const field = page.getByRole("textbox");
+    await field.fill(" notes");
+    await until("the first write", async () => (await readState()).values.title);
+    cluster.node(1).freeze();
+    await field.press("Home");
+    await page.keyboard.type("Quarterly planning");
+    assert.equal(await field.inputValue(), "Quarterly planning notes");
+    await cluster.heal();
+    await until(
+      "the title",
+      async () => (await readState()).values.title.value === "Quarterly planning notes",
+    );
+    assert.match((await readState()).pos, /^0\.[23]$/);
   });
 
   it("show unread counts", async () => {

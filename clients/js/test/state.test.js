@@ -183,6 +183,73 @@ it("a full state leaves no doubt either", async (t) => {
   assert.equal((await failed).key, undefined);
 });
 
+/** Acknowledges each write, one after the other, and returns their `set`s or texts. */
+async function acknowledgeAll({ sockets, receive }) {
+  const writes = () => sockets.at(-1).sent.filter(({ type }) => type === "transact" || type === "send");
+  for (let index = 0; index < writes().length; index++)
+    await receive("ack", { nonce: writes()[index].nonce, pos: `0.${index + 1}`, seq: 9, sums: {} });
+  return writes().map(({ set, message }) => set ?? message);
+}
+
+it("waiting transactions that overwrite each other are merged, and share a result", async (t) => {
+  const script = await scripted(t);
+  const channel = await script.join({}, "0");
+  const results = [];
+  for (let n = 1; n <= 2_000; n++)
+    for (const key of ["x", "y"]) results.push(channel.transact({ set: { [key]: n } }));
+  channel.send("done");
+  channel.transact({ set: { x: 0 } });
+  assert.deepEqual(await acknowledgeAll(script), [{ x: 1 }, { x: 2_000, y: 2_000 }, "done", { x: 0 }]);
+  assert.deepEqual([...new Set((await Promise.all(results)).map(({ pos }) => pos))], ["0.1", "0.2"]);
+});
+
+const manyKeys = Object.fromEntries(Array.from({ length: 128 }, (_, index) => [index, 0]));
+
+for (const [what, second, options] of [
+  ["other keys", { set: { b: 2 } }],
+  ["a condition", { if: { a: null }, set: { a: 2 } }],
+  ["an addition", { set: { a: 2 }, add: { n: 1 } }],
+  ["a deletion", { set: { a: 2 }, delete: ["c"] }],
+  ["a message", { set: { a: 2 }, message: "text" }],
+  ["a key", { set: { a: 2 } }, { key: "sample" }],
+  ["a manager's key", { set: { a: 2, _b: 2 } }],
+  ["too many keys", { set: { a: 2, ...manyKeys } }],
+  ["too many bytes", { set: { a: 2, b: "é".repeat(30_000) } }],
+]) {
+  it(`a transaction with ${what} is not merged`, async (t) => {
+    const script = await scripted(t);
+    const channel = script.accord.channel(ID, ID);
+    channel.transact({ set: { a: 1 } });
+    channel.transact(second, options);
+    channel.transact({ set: what === "other keys" ? { c: 3 } : { a: 3 } });
+    await script.hello();
+    await script.joined(0, "0");
+    assert.equal((await acknowledgeAll(script)).length, 3);
+  });
+}
+
+it("a plain write shows until its change arrives or it fails", async (t) => {
+  const { join, receive, sent } = await scripted(t);
+  const channel = await join({ state: true }, "0");
+  const shown = () => ({ ...channel.optimisticValues });
+  const answer = (type, fields) => receive(type, { nonce: sent("transact").at(-1).nonce, ...fields });
+  await receive("state", snapshot("0", "0", { a: 0, b: 0 }));
+  channel.transact({ set: { a: 1 }, delete: ["b"] });
+  assert.deepEqual([shown(), { ...channel.values }], [{ a: 1 }, { a: 0, b: 0 }]);
+  await answer("ack", { pos: "0.2" });
+  await receive("state", { pos: "0.1", set: { a: "earlier", c: 0 }, deleted: [] });
+  assert.deepEqual(shown(), { a: 1, c: 0 });
+  await receive("state", { pos: "0.2", set: { a: 1 }, deleted: ["b"] });
+  assert.equal(channel.optimisticValues, channel.values);
+
+  const refused = assert.rejects(channel.transact({ set: { a: 2 } }), { status: 403 });
+  channel.transact({ if: { c: "0.1" }, set: { c: 1 } });
+  assert.deepEqual(shown(), { a: 2, c: 0 });
+  await answer("error", { status: 403 });
+  await refused;
+  assert.deepEqual(shown(), { a: 1, c: 0 });
+});
+
 it("bad transactions and signals are rejected before they are sent", async (t) => {
   const { accord, sent } = await scripted(t);
   const channel = accord.channel(ID, ID);

@@ -33,7 +33,7 @@ function open(t, room, { doc = new Y.Doc(), allow, gate, ...options } = {}) {
   const warnings = [];
   provider.on("warning", (warning) => warnings.push(warning));
   t.after(() => doc.destroy());
-  return { provider, channel, doc, text: doc.getText(), warnings };
+  return { accord, provider, channel, doc, text: doc.getText(), warnings };
 }
 
 function append({ provider, text }, content) {
@@ -132,6 +132,115 @@ test("awareness reaches newcomers, ends with its provider, and reports a state t
   first.provider.awareness.setLocalState({ name: filler(2_000) });
   await becomes(() => first.warnings[0]?.problem, "/problems/awareness-too-large");
   first.provider.destroy();
+  await becomes(seen, undefined);
+});
+
+test("the events and flags follow y-websocket, through a disconnect, a failover and a deletion", async (t) => {
+  t.after(() => cluster.heal());
+  const room = await cluster.channel();
+  const editor = open(t, room, { connect: false });
+  const { accord, provider, text } = editor;
+  const events = [];
+  for (const name of ["status", "synced", "sync", "connection-close", "closed"])
+    provider.on(name, (value) => events.push(value?.status ?? `${name} ${value?.code ?? value}`));
+  const expect = async (...expected) => {
+    await becomes(() => events, expected);
+    events.length = 0;
+  };
+  const flags = () => [provider.shouldConnect, provider.wsconnecting, provider.wsconnected, provider.synced];
+  const [once, removed] = [t.mock.fn(), t.mock.fn()];
+  provider.once("connection-close", once);
+  provider.on("sync", removed);
+  provider.off("sync", removed);
+  const UP = ["connecting", "connected", "synced true", "sync true"];
+  const DOWN = ["synced false", "sync false", "disconnected"];
+
+  assert.deepEqual(flags(), [false, false, false, false]);
+  provider.connect();
+  provider.connect();
+  assert.deepEqual(flags(), [true, true, false, false]);
+  await expect(...UP);
+  assert.deepEqual(flags(), [true, false, true, true]);
+
+  provider.disconnect();
+  await expect("connection-close null", ...DOWN);
+  text.insert(0, "a");
+  const other = open(t, room);
+  await append(other, "b");
+  assert.deepEqual(
+    [textOf(await readValues(room)), text.toString(), provider.state.isSaved],
+    ["b", "a", false],
+  );
+  provider.connect();
+  await expect(...UP);
+  assert.equal((await converge(room, [editor, other])).length, 2);
+
+  await cluster.node(accord.state.node.id).kill();
+  await until("the failover", () => events.includes("sync true"));
+  assert.deepEqual(events.slice(0, 8), ["connection-close 1006", ...DOWN, ...UP]);
+  await cluster.request(room.path, undefined, "DELETE");
+  await becomes(() => events.at(-1), "closed 4404");
+  assert.deepEqual(
+    [once.mock.calls.map((call) => call.arguments), removed.mock.callCount()],
+    [[[null, provider]], 0],
+  );
+});
+
+for (const [when, prepare] of [
+  ["before the document has loaded", () => {}],
+  ["within the interval", (editor) => append(editor, "")],
+]) {
+  test(`edits are saved if the provider is destroyed ${when}, and later ones are not`, async (t) => {
+    const room = await cluster.channel();
+    const doc = new Y.Doc();
+    doc.getText().insert(0, "pay 1");
+    const editor = open(t, room, { doc, intervalMs: 600_000 });
+    await prepare(editor);
+    editor.text.insert(5, "00");
+    editor.provider.destroy();
+    editor.text.insert(7, "0");
+    editor.channel.leave();
+    await becomes(() => editor.channel.state.status, "closed");
+    assert.equal(textOf(await readValues(room)), "pay 100");
+  });
+}
+
+test("an upload in parts continues after the provider is destroyed, and a refusal is reported", async (t) => {
+  const room = await cluster.channel();
+  const stall = stallAfter(2);
+  const [paster, viewer] = [open(t, room, { gate: stall.gate }), open(t, room, { allow: ["read"] })];
+  const pasted = filler(100_000);
+  paster.text.insert(0, pasted);
+  await until("the stall", () => stall.isReached);
+  paster.text.insert(0, "!");
+  paster.doc.destroy();
+  stall.resume();
+  await until("the whole text", () => viewer.text.toString() === `!${pasted}`);
+  viewer.text.insert(0, "?");
+  viewer.provider.destroy();
+  await becomes(() => viewer.warnings.map(({ status }) => status), [403]);
+});
+
+test("cursors reach a viewer, return with a new provider, and end with a crashed client", async (t) => {
+  const room = await cluster.channel();
+  const first = open(t, room);
+  // Without the periodic renewal and timeout, only the provider can add or remove a cursor.
+  const stopClock = ({ awareness }) => clearInterval(awareness._checkInterval);
+  stopClock(first.provider);
+  for (let x = 1; x <= 100; x++) first.provider.awareness.setLocalState({ x });
+  await first.provider.flush();
+  await append(first, "a");
+  const viewer = open(t, room, { allow: ["read"] });
+  stopClock(viewer.provider);
+  const seen = () => viewer.provider.awareness.getStates().get(first.doc.clientID);
+  await becomes(seen, { x: 100 });
+  first.provider.destroy();
+  await becomes(seen, undefined);
+
+  const second = open(t, room, { doc: first.doc });
+  second.provider.awareness.setLocalState({ x: 0 });
+  await becomes(seen, { x: 0 });
+  second.accord.close();
   await becomes(seen, undefined);
 });
 

@@ -70,12 +70,12 @@ export class Store {
   }
 
   /**
-   * Returns an update with the changes of `doc` that no record has, if there are any.
-   * @param {Y.Doc} doc
+   * Returns an update with the changes in `content` that no record has, if there are any.
+   * @param {Uint8Array} content A whole document.
    */
-  findUnsaved(doc) {
+  findUnsaved(content) {
     return withDocument(this.#records.map(decodeRecord), this.#gc, (stored) => {
-      const update = Y.encodeStateAsUpdate(doc, Y.encodeStateVector(stored));
+      const update = Y.diffUpdate(content, Y.encodeStateVector(stored));
       // The update always lists every deletion, so its size does not tell whether anything is new.
       let isNew = false;
       stored.on("update", () => {
