@@ -1,0 +1,246 @@
+// Manages durable subscriptions, and pulls their batches.
+
+import { AccordError } from "./accord.js";
+import { Emitter } from "./src/emitter.js";
+import { checkArgument, checkIntegers, parseId } from "./src/error.js";
+import { backoffMs, isTransient } from "./src/retry.js";
+import { Receipts } from "./subscriptions/receipts.js";
+import { Cluster, pause } from "./worker/cluster.js";
+
+export * from "./subscriptions/types.js";
+
+/** @import { Accord, Options, RequestOptions } from "./accord.js" */
+/** @import { Batch, PulledBatch, SubscriptionDefinition } from "./subscriptions/types.js" */
+/** @import { SubscriptionInfo, SubscriptionLag } from "./subscriptions/types.js" */
+
+/** @typedef {Pick<Accord, "request">} Client An `Accord`, a `Worker` or a `Consumer`. */
+/** @typedef {Pick<RequestOptions, "signal">} SubscriptionOptions */
+
+/**
+ * @typedef {object} PullOptions
+ * @property {string} subscription The name of the subscription.
+ * @property {string} [server] Leave it out for a subscription of the cluster.
+ * @property {number} [leaseMs] How long the batches of a dead consumer wait. Default: 30,000.
+ * @property {number} [eventsMax] The most events in one pull. Default: 1,000.
+ */
+
+/** @typedef {PullOptions & Pick<Options, "token" | "shuffle" | "timeoutMs">} ConsumerOptions */
+
+/** Below the idle timeout of common proxies. A frozen node delays a consumer by this and the request's timeout. */
+const PULL_WAIT_MS = 20_000;
+const LEASE_MS_MIN = 100;
+const LEASE_MS_MAX = 3_600_000;
+const DELAY_MS_MAX = 3_600_000;
+const EVENTS_MAX = 10_000;
+
+/**
+ * Lists the subscriptions of a server or of the cluster, by name.
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {SubscriptionOptions} [options]
+ * @returns {Promise<(SubscriptionInfo & SubscriptionLag)[]>}
+ */
+export async function listSubscriptions(client, server, { signal } = {}) {
+  return client.request(listPath(server), { signal });
+}
+
+/**
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {string} name
+ * @param {SubscriptionOptions} [options]
+ * @returns {Promise<SubscriptionInfo & SubscriptionLag>}
+ */
+export async function getSubscription(client, server, name, { signal } = {}) {
+  return client.request(pathOf(server, name), { signal });
+}
+
+/**
+ * Creates a subscription, or replaces its definition and keeps its progress.
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {string} name
+ * @param {SubscriptionDefinition} [definition]
+ * @param {SubscriptionOptions} [options]
+ * @returns {Promise<SubscriptionInfo>}
+ */
+export async function putSubscription(client, server, name, definition = {}, { signal } = {}) {
+  return client.request(pathOf(server, name), { method: "PUT", body: definition, signal });
+}
+
+/**
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {string} name
+ * @param {SubscriptionOptions} [options]
+ */
+export async function deleteSubscription(client, server, name, { signal } = {}) {
+  await client.request(pathOf(server, name), { method: "DELETE", signal });
+}
+
+/**
+ * Iterates over the batches of a subscription. A batch is acknowledged when the loop asks for the next one, and is
+ * given back if the loop ends before that.
+ * @extends {Emitter<{warning: AccordError}>}
+ */
+export class Consumer extends Emitter {
+  #cluster;
+  #path;
+  #leaseMs;
+  #eventsMax;
+  #stopping = new AbortController();
+
+  /**
+   * Sends no request until a loop starts.
+   * @param {string | readonly string[]} urls The nodes.
+   * @param {ConsumerOptions} options
+   */
+  constructor(urls, options) {
+    super();
+    const { server, subscription, leaseMs = 30_000, eventsMax } = options;
+    checkIntegers({ leaseMs }, LEASE_MS_MIN, LEASE_MS_MAX);
+    checkIntegers({ eventsMax }, 1, EVENTS_MAX);
+    this.#cluster = new Cluster(urls, options);
+    this.#path = pathOf(server, subscription);
+    this.#leaseMs = leaseMs;
+    this.#eventsMax = eventsMax;
+  }
+
+  /**
+   * Waits through outages. Throws if a pull is refused for good, such as for an unknown subscription.
+   * @returns {AsyncGenerator<Batch, void, undefined>}
+   */
+  async *[Symbol.asyncIterator]() {
+    const receipts = new Receipts(this.#cluster, this.#path, this.#stopping.signal);
+    try {
+      while (!this.#stopping.signal.aborted) {
+        yield* this.#deliver(await this.#pull(), receipts);
+        // A channel's next batch follows the acknowledgement of this one.
+        await receipts.flush();
+      }
+    } finally {
+      await receipts.close();
+    }
+  }
+
+  /** Ends each loop after its current batch, which is acknowledged as usual. */
+  stop() {
+    this.#stopping.abort(new AccordError("The consumer has stopped.", 0, "/problems/closed"));
+  }
+
+  /**
+   * Any REST request, with the token, as `accord.request`.
+   * @template [T=any]
+   * @param {string} path
+   * @param {RequestOptions} [options]
+   * @returns {Promise<T>}
+   */
+  request(path, options = {}) {
+    return this.#cluster.request(path, options);
+  }
+
+  /** @returns {Promise<PulledBatch[]>} */
+  async #pull() {
+    const { signal } = this.#stopping;
+    const body = { wait_ms: PULL_WAIT_MS, lease_ms: this.#leaseMs, events_max: this.#eventsMax };
+    const options = { body, waitMs: PULL_WAIT_MS, signal };
+    const isPull = (/** @type {any} */ answer) => Array.isArray(answer?.batches);
+    for (let failures = 0; !signal.aborted; failures++) {
+      try {
+        return (await this.#cluster.request(`${this.#path}/pull`, options, isPull)).batches;
+      } catch (error) {
+        if (signal.aborted) break;
+        if (!(error instanceof AccordError && isTransient(error))) throw error;
+        if (failures === 0 || this.hasListener("warning")) this.#warn("cannot pull, and retries", error);
+        await pause(backoffMs(failures), signal).catch(() => {});
+      }
+    }
+    return [];
+  }
+
+  /**
+   * @param {PulledBatch[]} waiting
+   * @param {Receipts} receipts
+   */
+  async *#deliver(waiting, receipts) {
+    const expiresAt = performance.now() + this.#leaseMs;
+    // A later batch could expire in the hands of the application, while another consumer handles it too.
+    const startBy = expiresAt - this.#leaseMs / 2;
+    try {
+      while (!this.#stopping.signal.aborted && performance.now() < startBy) {
+        const pulled = waiting.shift();
+        if (!pulled) return;
+        yield* this.#lend(pulled, expiresAt, receipts);
+      }
+    } finally {
+      // If this fails, the leases run out.
+      for (const { receipt } of waiting) receipts.send(receipt, { action: "nack", delayMs: 0, expiresAt });
+    }
+  }
+
+  /**
+   * @param {PulledBatch} pulled
+   * @param {number} expiresAt
+   * @param {Receipts} receipts
+   * @returns {Generator<Batch, void, undefined>}
+   */
+  *#lend(pulled, expiresAt, receipts) {
+    /** @type {{action: "ack" | "nack", result: Promise<AccordError | undefined>} | undefined} */
+    let verdict;
+    /** @type {(action: "ack" | "nack", delayMs?: number) => NonNullable<typeof verdict>} */
+    const decide = (action, delayMs) => {
+      verdict ??= { action, result: receipts.send(pulled.receipt, { action, delayMs, expiresAt }) };
+      return verdict;
+    };
+    /** @type {(action: "ack" | "nack", delayMs?: number) => Promise<AccordError | undefined>} */
+    const request = (action, delayMs) => {
+      const first = decide(action, delayMs);
+      checkArgument(first.action === action, `The batch has had its ${first.action} already.`);
+      return first.result;
+    };
+    const methods = {
+      async ack() {
+        const error = await request("ack");
+        if (error) throw error;
+      },
+      async nack({ delayMs = /** @type {number | undefined} */ (undefined) } = {}) {
+        checkIntegers({ delayMs }, 0, DELAY_MS_MAX);
+        await request("nack", delayMs);
+      },
+    };
+    try {
+      yield { ...pulled, ...methods };
+      if (!verdict)
+        decide("ack").result.then((error) => error && this.#warn("could not acknowledge a batch", error));
+    } finally {
+      // An iterator cannot tell `break` from an exception.
+      decide("nack");
+    }
+  }
+
+  /**
+   * @param {string} what
+   * @param {AccordError} error
+   */
+  #warn(what, error) {
+    if (this.hasListener("warning")) this.emit("warning", error);
+    else console.error(`Accord ${what}. ${error.message}`);
+  }
+}
+
+/** @param {string | undefined} server */
+function listPath(server) {
+  return `/api${server === undefined ? "" : `/servers/${parseId(server)}`}/subscriptions`;
+}
+
+/**
+ * @param {string | undefined} server
+ * @param {string} name
+ */
+function pathOf(server, name) {
+  checkArgument(
+    typeof name === "string" && /^[a-z\d][a-z\d_-]{0,63}$/.test(name),
+    "A subscription's name has 1 to 64 characters from a-z, 0-9, - and _, and starts with a letter or digit.",
+  );
+  return `${listPath(server)}/${name}`;
+}
