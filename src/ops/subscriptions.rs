@@ -312,8 +312,14 @@ impl Definition {
                 "does not exist: name an \"endpoint\" of cluster.toml",
             ));
         }
-        if self.server.is_some_and(|it| Some(it.into_bytes()) != server) {
-            return Err(invalid("server", "differs from the path, which decides the scope"));
+        if self
+            .server
+            .is_some_and(|it| Some(it.into_bytes()) != server)
+        {
+            return Err(invalid(
+                "server",
+                "differs from the path, which decides the scope",
+            ));
         }
         if self.channel.is_some() {
             return Err(invalid(

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs;
+use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
 use std::time::Instant;
@@ -51,7 +52,15 @@ fn a_planted_panic_in_any_vital_task_ends_the_node() {
 }
 
 async fn ends_with_a_panic_in(task: &str) {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&secret, "hush").unwrap();
     let cluster = Cluster::launch(ClusterOptions {
+        extra: format!(
+            "[[endpoint]]\nname = 'sink'\nurl = 'http://{}/'\nsecret_file = {:?}\n",
+            silent.local_addr().unwrap(),
+            secret.path()
+        ),
         environment: vec![("ACCORD_PLANTED".to_owned(), format!("panic_in:{task}"))],
         raft: RaftOptions {
             idle_ms: Some(300),
@@ -92,6 +101,9 @@ async fn exercise(cluster: &Cluster) -> Infallible {
             let Ok(channel) = apis[0].new_channel().await else {
                 continue;
             };
+            let json = [("content-type", "application/json")];
+            let pushed = r#"{"endpoint": "sink", "types": ["channel_deleted"]}"#;
+            drop((apis[0].send("PUT", "/api/subscriptions/pushed", &json, pushed)).await);
             let mut sockets = Vec::new();
             for api in &apis {
                 sockets.extend(api.connect(&channel, "ann").await);

@@ -46,7 +46,7 @@ pub enum Command {
     /// Restore a backup on one node of a new cluster, before the node's first start.
     ///
     /// Run the command with the same backup on every node. The new cluster may have any size and name. Its jobs,
-    /// schedules and retention are paused until `accord cluster resume`.
+    /// schedules, pushes and retention are paused until `accord cluster resume`.
     Restore(Box<backup::restore::Options>),
     /// List the servers, or create or delete one.
     Servers(Arguments<directory::ServersOptions>),

@@ -54,7 +54,10 @@ fn needs_anonymous_manage(method: &str, path: &str) -> bool {
     .any(|last| path.ends_with(last));
     let is_dev_change = ["/api/dev/nodes", "/api/dev/nodes/{node}"].contains(&path);
     method != "GET"
-        && (is_object || path.contains("/subscriptions/") || path.starts_with("/api/cluster/") || is_dev_change)
+        && (is_object
+            || path.contains("/subscriptions/")
+            || path.starts_with("/api/cluster/")
+            || is_dev_change)
         && path != "/api/cluster/upgrade"
 }
 

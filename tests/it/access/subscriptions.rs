@@ -16,27 +16,54 @@ fn direct_conversations_need_impersonate_for_every_batch() {
         let private = create_private(&ada, server, &["bea"]).await;
         let direct = open_direct(&ada, server, &["bea"]).await;
         for channel in [&private, &direct] {
-            ok(&ada, "POST", &channel.messages(), json!({ "message": "hush" })).await;
+            ok(
+                &ada,
+                "POST",
+                &channel.messages(),
+                json!({ "message": "hush" }),
+            )
+            .await;
         }
         let messages = json!({ "from": "start", "types": ["message"] });
         let worker = Worker::create(&backend, &in_server(&it.channel, "w"), messages).await;
-        assert_eq!(Vec::from_iter(worker.drain().await.into_keys()), [private.channel.as_str()]);
+        assert_eq!(
+            Vec::from_iter(worker.drain().await.into_keys()),
+            [private.channel.as_str()]
+        );
 
         let with_direct = json!({ "direct": true, "types": ["message"] });
-        worker.refused(("PUT", ""), with_direct.clone(), 403, "impersonate").await;
+        worker
+            .refused(("PUT", ""), with_direct.clone(), 403, "impersonate")
+            .await;
         let as_admin = worker.through(&it.admin);
         as_admin.ok("PUT", "", with_direct).await;
-        worker.refused(("POST", "/pull"), json!({}), 403, "impersonate").await;
+        worker
+            .refused(("POST", "/pull"), json!({}), 403, "impersonate")
+            .await;
         assert_eq!(as_admin.drain().await[&direct.channel], ["message hush"]);
 
         // A pull that was waiting when its right ended gets nothing, and loses nothing.
-        as_admin.ok("PUT", "", json!({ "types": ["message"] })).await;
+        as_admin
+            .ok("PUT", "", json!({ "types": ["message"] }))
+            .await;
         let revoke = async {
             it.rule("DELETE", &grant, &[]).await;
-            ok(&ada, "POST", &private.messages(), json!({ "message": "later" })).await;
+            ok(
+                &ada,
+                "POST",
+                &private.messages(),
+                json!({ "message": "later" }),
+            )
+            .await;
         };
-        let (response, ()) = tokio::join!(worker.send("POST", "/pull", json!({ "wait_ms": 60_000 })), revoke);
+        let (response, ()) = tokio::join!(
+            worker.send("POST", "/pull", json!({ "wait_ms": 60_000 })),
+            revoke
+        );
         assert_problem(&response, 403);
-        assert_eq!(summary(&as_admin.pull(json!({})).await[0]), ["message later"]);
+        assert_eq!(
+            summary(&as_admin.pull(json!({})).await[0]),
+            ["message later"]
+        );
     });
 }

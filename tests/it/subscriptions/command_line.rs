@@ -17,7 +17,12 @@ fn tail_prints_each_event_once_and_acknowledges_it() {
             finish(&mut accord(&cluster, &words), "").await
         };
         room.post(&["one\u{1b}[2J"]).await;
-        stdout(command(&format!("subscriptions create w --server {server} --from start")).await);
+        stdout(
+            command(&format!(
+                "subscriptions create w --server {server} --from start"
+            ))
+            .await,
+        );
         let listed = stdout(command(&format!("subscriptions list --server {server}")).await);
         let row: Vec<_> = listed.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!(row[..4], ["w", "start", "all", "no"]);
@@ -25,15 +30,34 @@ fn tail_prints_each_event_once_and_acknowledges_it() {
 
         let tail = format!("tail {server} --subscription w --no-follow");
         let text = stdout(command(&tail).await);
-        assert!(text.contains("channel_created") && text.contains("one\\u001b[2J"), "{text}");
+        assert!(
+            text.contains("channel_created") && text.contains("one\\u001b[2J"),
+            "{text}"
+        );
         room.edit(1, "two").await;
-        let line: Value = serde_json::from_str(&stdout(command(&format!("{tail} --json")).await)).unwrap();
-        assert_eq!([&line["type"], &line["message"], &line["channel"]], ["edited", "two", &room.channel.channel]);
+        let line: Value =
+            serde_json::from_str(&stdout(command(&format!("{tail} --json")).await)).unwrap();
+        assert_eq!(
+            [&line["type"], &line["message"], &line["channel"]],
+            ["edited", "two", &room.channel.channel]
+        );
         assert_eq!(stdout(command(&tail).await), "");
 
-        assert_ends(&command("tail --subscription w").await, 5, "no such subscription");
-        assert_ends(&command("subscriptions create w --types typo").await, 2, "typo");
-        assert_ends(&command("subscriptions delete w").await, 5, "no such subscription");
+        assert_ends(
+            &command("tail --subscription w").await,
+            5,
+            "no such subscription",
+        );
+        assert_ends(
+            &command("subscriptions create w --types typo").await,
+            2,
+            "typo",
+        );
+        assert_ends(
+            &command("subscriptions delete w").await,
+            5,
+            "no such subscription",
+        );
         stdout(command(&format!("subscriptions delete w --server {server}")).await);
     });
 }

@@ -64,7 +64,10 @@ fn only_the_changed_channels_wake_after_all_nodes_restart() {
         worker.wait_behind(3).await;
         assert!(wakes(&cluster.api(1)).await <= 1.0, "only the directory");
         let delivered = worker.drain().await;
-        assert_eq!(Vec::from_iter(delivered.into_values().flatten()), ["message new"; 3]);
+        assert_eq!(
+            Vec::from_iter(delivered.into_values().flatten()),
+            ["message new"; 3]
+        );
         for api in cluster.apis(&cluster.ids()) {
             // A channel may fall asleep between its batch and the acknowledgement.
             assert!(wakes(&api).await <= 1.0 + 3.0 * 3.0);
@@ -77,7 +80,8 @@ fn a_restore_brings_a_gap_and_repeats_only_for_a_copy() {
     run(180, async {
         let (cluster, backups) = (own_cluster(1).await, Backups::new());
         let api = cluster.api(1);
-        let copy = Worker::create(&api, "/api/subscriptions/copy", json!({ "from": "start" })).await;
+        let copy =
+            Worker::create(&api, "/api/subscriptions/copy", json!({ "from": "start" })).await;
         let notifier = Worker::create(&api, PATH, json!({})).await;
         let room = room(&api).await;
         room.post(&["delivered"]).await;
@@ -92,13 +96,20 @@ fn a_restore_brings_a_gap_and_repeats_only_for_a_copy() {
         let restored = backups.restored(1, &[]).await;
         let (api, id) = (restored.api(1), &room.channel.channel);
         let notifier = notifier.through(&api);
-        notifier.refused(("POST", "/ack"), receipts(&held), 409, "receipt-expired").await;
+        notifier
+            .refused(("POST", "/ack"), receipts(&held), 409, "receipt-expired")
+            .await;
         let batches = notifier.pull(json!({})).await;
         assert_eq!(summary(&batches[0]), ["gap era", "message pending"]);
         assert_ne!(batches[0]["cluster_era"], held[0]["cluster_era"]);
         notifier.ack(&batches).await;
         assert!(notifier.drain().await.is_empty());
-        let again = ["gap era", "channel_created", "message delivered", "message pending"];
+        let again = [
+            "gap era",
+            "channel_created",
+            "message delivered",
+            "message pending",
+        ];
         assert_eq!(copy.through(&api).drain().await[id], again);
     });
 }

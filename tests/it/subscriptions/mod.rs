@@ -61,7 +61,13 @@ impl Worker {
         response.json().unwrap_or_default()
     }
 
-    pub async fn refused(&self, (method, below): (&str, &str), body: Value, status: u16, cause: &str) {
+    pub async fn refused(
+        &self,
+        (method, below): (&str, &str),
+        body: Value,
+        status: u16,
+        cause: &str,
+    ) {
         let response = self.send(method, below, body).await;
         assert_problem(&response, status);
         assert!(response.text().contains(cause), "{}", response.text());
@@ -159,13 +165,20 @@ fn a_worker_gets_every_kind_of_event_through_any_node() {
         let filter = json!({ "types": ["deleted", "channel_deleted"] });
         let deletions = Worker::create(&api, &in_server(&room.channel, "deletions"), filter).await;
         room.post(&["secret", "tpyo"]).await;
-        room.post_with(json!({ "message": "a", "streaming": true })).await;
+        room.post_with(json!({ "message": "a", "streaming": true }))
+            .await;
         room.append(3, 0, "b").await;
         room.edit(2, "wrong").await;
         room.edit(2, "typo").await;
         room.delete(1).await;
-        room.send("PUT", "/messages/2/reactions/up", Value::Null).await;
-        room.send("POST", "/state", json!({ "username": "ann", "set": { "a": 1 } })).await;
+        room.send("PUT", "/messages/2/reactions/up", Value::Null)
+            .await;
+        room.send(
+            "POST",
+            "/state",
+            json!({ "username": "ann", "set": { "a": 1 } }),
+        )
+        .await;
         other.post(&["elsewhere"]).await;
         other.delete(1).await;
         assert!(everything.wait_behind(2).await["oldest_pending_ms"].as_u64() > Some(0));
@@ -181,23 +194,38 @@ fn a_worker_gets_every_kind_of_event_through_any_node() {
             "state",
         ];
         assert_eq!(everything.drain().await[id], expected);
-        assert_eq!(deletions.drain().await, BTreeMap::from([(id.clone(), vec!["deleted".to_owned()])]));
+        assert_eq!(
+            deletions.drain().await,
+            BTreeMap::from([(id.clone(), vec!["deleted".to_owned()])])
+        );
 
         // Two of the five nodes have no replica.
         for (seq, api) in (4..).zip(cluster.apis(&cluster.ids())) {
             let worker = everything.through(&api);
             let (batches, ()) = tokio::join!(worker.pull(json!({})), room.post(&["live"]));
             assert_eq!(batches[0]["events"][0]["seq"], seq);
-            everything.through(&cluster.api(seq % 5 + 1)).ack(&batches).await;
+            everything
+                .through(&cluster.api(seq % 5 + 1))
+                .ack(&batches)
+                .await;
         }
         assert!(deletions.drain().await.is_empty());
 
         room.send("DELETE", "", Value::Null).await;
         assert_eq!(deletions.drain().await[id], ["channel_deleted"]);
         let server = format!("/api/servers/{}", other.channel.server);
-        assert_eq!(api.send("DELETE", &server, &[], "").await.unwrap().status, 204);
+        assert_eq!(
+            api.send("DELETE", &server, &[], "").await.unwrap().status,
+            204
+        );
         everything.wait_behind(2).await;
-        assert!(everything.drain().await.values().all(|it| *it == ["channel_deleted"]));
+        assert!(
+            everything
+                .drain()
+                .await
+                .values()
+                .all(|it| *it == ["channel_deleted"])
+        );
     });
 }
 
@@ -210,19 +238,29 @@ fn one_batch_per_channel_is_out_and_a_failing_one_delays_no_other() {
         bad.post(&["poison", "2", "3"]).await;
         let definition = json!({ "from": "start", "types": ["message"] });
         let worker = Worker::create(&api, "/api/subscriptions/w", definition).await;
-        let expired = worker.pull(json!({ "events_max": 1, "lease_ms": 100 })).await;
+        let expired = worker
+            .pull(json!({ "events_max": 1, "lease_ms": 100 }))
+            .await;
         assert_eq!(summary(&expired[0]), ["message poison"]);
         let held = worker.pull(json!({ "events_max": 2 })).await;
         assert_eq!(summary(&held[0]), ["message poison", "message 2"]);
-        assert_eq!((&held[0]["after"], &held[0]["pos"], &held[0]["attempt"]), (&json!("0"), &json!("2"), &json!(2)));
+        assert_eq!(
+            (&held[0]["after"], &held[0]["pos"], &held[0]["attempt"]),
+            (&json!("0"), &json!("2"), &json!(2))
+        );
         assert!(worker.try_pull(json!({})).await.is_empty());
 
         // The valid receipt of a request takes effect beside an expired one.
         good.post(&["fine"]).await;
         let fine = worker.pull(json!({})).await;
-        let response = worker.send("POST", "/ack", receipts(&[&fine[..], &expired].concat())).await;
+        let response = worker
+            .send("POST", "/ack", receipts(&[&fine[..], &expired].concat()))
+            .await;
         assert_problem(&response, 409);
-        assert_eq!(response.json::<Value>().unwrap()["receipts"], receipts(&expired)["receipts"]);
+        assert_eq!(
+            response.json::<Value>().unwrap()["receipts"],
+            receipts(&expired)["receipts"]
+        );
         worker.wait_behind(1).await;
 
         let mut nack = receipts(&held);
@@ -250,10 +288,18 @@ fn a_stalled_subscription_gets_a_gap_and_a_new_one_starts_afresh() {
         room.post(&["1"]).await;
         let first = worker.pull(json!({})).await;
         worker.ack(&first).await;
-        room.send("POST", "/state", json!({ "username": "ann", "set": { "a": 1 } })).await;
+        room.send(
+            "POST",
+            "/state",
+            json!({ "username": "ann", "set": { "a": 1 } }),
+        )
+        .await;
         room.post(&["2", "3", "4"]).await;
         room.trim(1, 4).await;
-        assert_eq!(worker.drain().await[id], ["gap trimmed", "state", "message 4", "trimmed"]);
+        assert_eq!(
+            worker.drain().await[id],
+            ["gap trimmed", "state", "message 4", "trimmed"]
+        );
 
         // A change of the selection keeps the progress.
         worker.ok("PUT", "", json!({ "types": ["message"] })).await;
@@ -261,9 +307,15 @@ fn a_stalled_subscription_gets_a_gap_and_a_new_one_starts_afresh() {
         for _ in 0..2 {
             worker.ok("DELETE", "", Value::Null).await;
         }
-        worker.refused(("POST", "/pull"), json!({}), 404, "unknown-subscription").await;
-        worker.ok("PUT", "", json!({ "from": "start", "types": ["message"] })).await;
-        worker.refused(("POST", "/ack"), receipts(&first), 400, "unknown-receipt").await;
+        worker
+            .refused(("POST", "/pull"), json!({}), 404, "unknown-subscription")
+            .await;
+        worker
+            .ok("PUT", "", json!({ "from": "start", "types": ["message"] }))
+            .await;
+        worker
+            .refused(("POST", "/ack"), receipts(&first), 400, "unknown-receipt")
+            .await;
         assert_eq!(worker.drain().await[id], ["gap trimmed", "message 4"]);
     });
 }
@@ -280,7 +332,11 @@ fn bad_requests_name_their_cause_and_change_nothing() {
             (json!({ "types": [] }), 400, "types"),
             (json!({ "types": "message" }), 400, "types"),
             (json!({ "from": "yesterday" }), 400, "from"),
-            (json!({ "from": "start", "direct": true }), 409, "subscription-exists"),
+            (
+                json!({ "from": "start", "direct": true }),
+                409,
+                "subscription-exists",
+            ),
             (json!({ "endpoint": "nowhere" }), 400, "unknown-endpoint"),
             (json!({ "url": "http://127.0.0.1:1/" }), 400, "url"),
             (json!({ "channel": room.channel.channel }), 400, "channel"),
@@ -289,13 +345,26 @@ fn bad_requests_name_their_cause_and_change_nothing() {
             worker.refused(("PUT", ""), body, status, cause).await;
         }
         for (field, value) in [("wait_ms", 60_001), ("lease_ms", 99), ("events_max", 0)] {
-            worker.refused(("POST", "/pull"), json!({ field: value }), 400, field).await;
+            worker
+                .refused(("POST", "/pull"), json!({ field: value }), 400, field)
+                .await;
         }
         for action in ["/ack", "/nack"] {
-            worker.refused(("POST", action), json!({ "receipts": ["é"] }), 400, "unknown-receipt").await;
-            worker.refused(("POST", action), json!({}), 400, "receipts").await;
+            worker
+                .refused(
+                    ("POST", action),
+                    json!({ "receipts": ["é"] }),
+                    400,
+                    "unknown-receipt",
+                )
+                .await;
+            worker
+                .refused(("POST", action), json!({}), 400, "receipts")
+                .await;
         }
-        worker.refused(("PUT", "X"), json!({}), 400, "lower-case").await;
+        worker
+            .refused(("PUT", "X"), json!({}), 400, "lower-case")
+            .await;
         // A client can send back what it has read.
         worker.ok("PUT", "", before.clone()).await;
         assert_eq!(worker.wait_behind(0).await, before);
@@ -303,7 +372,9 @@ fn bad_requests_name_their_cause_and_change_nothing() {
         for number in 1..16 {
             worker.ok("PUT", &number.to_string(), json!({})).await;
         }
-        worker.refused(("PUT", "16"), json!({}), 409, "too-many-subscriptions").await;
+        worker
+            .refused(("PUT", "16"), json!({}), 409, "too-many-subscriptions")
+            .await;
         let list = format!("/api/servers/{}/subscriptions", room.channel.server);
         let listed = room.api.send("GET", &list, &[], "").await.unwrap();
         assert_eq!(listed.json::<Vec<Value>>().unwrap().len(), 16);

@@ -18,12 +18,16 @@ fn a_batch_is_pushed_until_its_endpoint_accepts_it() {
         let (bad, good) = (stage.room().await, stage.room().await);
         let definition = json!({ "endpoint": "sink", "types": ["message"] });
         let worker = Worker::create(&bad.api, PATH, definition.clone()).await;
-        worker.refused(("POST", "/pull"), json!({}), 409, "subscription-pushed").await;
+        worker
+            .refused(("POST", "/pull"), json!({}), 409, "subscription-pushed")
+            .await;
         let in_server = Worker {
             path: in_server(&bad.channel, "w"),
             ..worker.clone()
         };
-        in_server.refused(("PUT", ""), definition, 400, "unknown-endpoint").await;
+        in_server
+            .refused(("PUT", ""), definition, 400, "unknown-endpoint")
+            .await;
 
         bad.post(&["poison"]).await;
         let first = stage.call().await;
@@ -49,7 +53,10 @@ fn a_batch_is_pushed_until_its_endpoint_accepts_it() {
         third.respond(200, "ok").await;
         stage.cluster.start_node(leader).unwrap();
         stage.cluster.wait_all_ready().await.unwrap();
-        let lag = worker.through(&stage.cluster.api(leader)).wait_behind(0).await;
+        let lag = worker
+            .through(&stage.cluster.api(leader))
+            .wait_behind(0)
+            .await;
         assert_eq!(lag["last_error"], Value::Null);
     });
 }
@@ -67,7 +74,15 @@ fn push_waits_for_the_resume_after_a_restore() {
         stage.cluster.kill(1).unwrap();
 
         let extra = stage.configuration.clone();
-        let restored = backups.restored_as(ClusterOptions { extra, ..options(1) }, &[]).await;
+        let restored = backups
+            .restored_as(
+                ClusterOptions {
+                    extra,
+                    ..options(1)
+                },
+                &[],
+            )
+            .await;
         let (api, worker) = (restored.api(1), worker.through(&restored.api(1)));
         worker.wait_behind(1).await;
         let batches = || api.metric("accord_subscription_batches_total");
@@ -77,7 +92,9 @@ fn push_waits_for_the_resume_after_a_restore() {
         assert!(body.contains("hello"), "{body}");
         worker.wait_behind(0).await;
         let counted = wait_until("the count", SOON, || async {
-            (batches().await.unwrap() == 1.0).then_some(()).ok_or("another count")
+            (batches().await.unwrap() == 1.0)
+                .then_some(())
+                .ok_or("another count")
         });
         counted.await.unwrap();
     });

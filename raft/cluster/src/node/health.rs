@@ -119,7 +119,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<Stri
     );
     problems.extend(services.moves.board.problems());
     if Backups::of(&ctx.directory_rows()).is_ok_and(|backups| backups.is_paused) {
-        let paused = "the cluster was restored: jobs, schedules and retention are paused until `accord cluster resume`";
+        let paused = "the cluster was restored: jobs, schedules, pushes and retention are paused until `accord cluster resume`";
         problems.push(paused.to_owned());
     }
     problems

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::channel::AcknowledgeRejection;
 use accord_machine::directory;
 use accord_machine::directory::AcknowledgeDeletion;
 use accord_machine::directory::Subscribe;
 use accord_machine::directory::Unsubscribe;
 use accord_machine::directory::subscriptions;
+use accord_machine::directory::subscriptions::AcknowledgeRejection;
 use accord_machine::directory::subscriptions::Selection;
 use accord_storage::GroupId;
 use accord_transport::NodeId;

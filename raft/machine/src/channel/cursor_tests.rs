@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::cursors::Cursor;
 use super::*;
-use crate::directory::subscriptions::{EventTypes, Selection, Subscription};
+use crate::directory::subscriptions::{AcknowledgeRejection, EventTypes, Selection, Subscription};
 use crate::testing::{Replicas, encode_part};
 use crate::{Kind, OpResult, Pos, Response, SessionId, codec};
 
@@ -39,7 +39,8 @@ impl Channel {
         };
         let part = encode_part(session, self.commands + 1, commands).unwrap();
         self.commands += commands.len() as u64;
-        self.replicas.apply(&Batch::concat(now_ms, &[part]).unwrap())
+        self.replicas
+            .apply(&Batch::concat(now_ms, &[part]).unwrap())
     }
 
     fn acknowledge(&mut self, operation: Acknowledge) -> OpResult<Acknowledge> {

@@ -6,7 +6,7 @@ use accord_types::Table;
 use bincode::{Decode, Encode};
 
 use super::index::{index_from, index_up_to};
-use super::{Head, keys};
+use super::{ChangeKind, Head, keys};
 use crate::directory::subscriptions::{EventType, Subscription, SubscriptionId};
 use crate::{MachineError, Overlay, Pos, View, codec};
 
@@ -42,6 +42,19 @@ pub struct Unread {
     pub has_creation: bool,
     /// The value for [`Acknowledge::replaces`](super::Acknowledge::replaces).
     pub replaces: Option<u64>,
+}
+
+impl From<&ChangeKind> for EventType {
+    fn from(kind: &ChangeKind) -> EventType {
+        match kind {
+            ChangeKind::Edited { .. } | ChangeKind::Restarted { .. } => EventType::Edited,
+            ChangeKind::Deleted => EventType::Deleted,
+            ChangeKind::Reaction { .. } => EventType::Reaction,
+            ChangeKind::Appended { .. } | ChangeKind::Interrupted { .. } => EventType::Appended,
+            ChangeKind::Trimmed => EventType::Trimmed,
+            ChangeKind::State { .. } | ChangeKind::Snapshot(_) => EventType::State,
+        }
+    }
 }
 
 impl Cursor {

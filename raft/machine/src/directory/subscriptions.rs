@@ -9,7 +9,6 @@ use super::keys::{self, KeyRange};
 use super::rules::Scope;
 use super::visibility::{self, Visibility};
 use super::{Channel, get, put, scan};
-use crate::channel::{ChangeKind, Event};
 use crate::{MachineError, Overlay, View};
 
 /// The maximum number of subscriptions of one server, and of the cluster. It bounds the cursors in a channel.
@@ -79,21 +78,9 @@ pub struct DeletedChannel {
     pub deleted_ms: u64,
 }
 
-impl EventType {
-    #[must_use]
-    pub fn of(event: Event<'_>) -> EventType {
-        match event {
-            Event::Message(_) => EventType::Message,
-            Event::Change(change) => match change.kind {
-                ChangeKind::Edited { .. } | ChangeKind::Restarted { .. } => EventType::Edited,
-                ChangeKind::Deleted => EventType::Deleted,
-                ChangeKind::Reaction { .. } => EventType::Reaction,
-                ChangeKind::Appended { .. } | ChangeKind::Interrupted { .. } => EventType::Appended,
-                ChangeKind::Trimmed => EventType::Trimmed,
-                ChangeKind::State { .. } | ChangeKind::Snapshot(_) => EventType::State,
-            },
-        }
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum AcknowledgeRejection {
+    Expired,
 }
 
 impl EventTypes {

@@ -12,7 +12,6 @@ use accord_machine::Pos;
 use accord_machine::ToCommand as _;
 use accord_machine::channel;
 use accord_machine::channel::Acknowledge;
-use accord_machine::channel::Event;
 use accord_machine::channel::Included;
 use accord_machine::channel::Unread;
 use accord_machine::directory::SUBSCRIPTIONS_LEVEL;
@@ -337,7 +336,7 @@ async fn read(
         batch.trimmed_below = Some(page.extent.oldest).filter(|it| has_gap(*it));
         batch.events = page.into_replayed(unread.after);
         (batch.events.messages).retain(|_| subscription.wants(EventType::Message));
-        (batch.events.changes).retain(|it| subscription.wants(EventType::of(Event::Change(it))));
+        (batch.events.changes).retain(|it| subscription.wants(EventType::from(&it.kind)));
     }
     let pos = batch.events.through;
     Ok(Some(Read {

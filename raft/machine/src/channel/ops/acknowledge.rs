@@ -1,11 +1,11 @@
 //! Advances the cursor of a durable subscription. That is no event, and takes no position.
 
-use bincode::{BorrowDecode, Decode, Encode};
+use bincode::{BorrowDecode, Encode};
 
 use super::{ChannelOp, State};
 use crate::channel::cursors::Cursor;
 use crate::directory::SUBSCRIPTIONS_LEVEL;
-use crate::directory::subscriptions::SubscriptionId;
+use crate::directory::subscriptions::{AcknowledgeRejection, SubscriptionId};
 use crate::{ApplyResult, Operation, Pos};
 
 /// The number of acknowledged leases that a cursor remembers, so that a repeat succeeds after its lease has ended.
@@ -23,11 +23,6 @@ pub struct Acknowledge {
     pub lease: u32,
     /// Whether the lease has ended by the proposer's clock. Only a repeat succeeds then.
     pub is_expired: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum AcknowledgeRejection {
-    Expired,
 }
 
 /// An accepted acknowledgement, with the position of its cursor.

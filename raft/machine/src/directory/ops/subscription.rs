@@ -4,9 +4,8 @@ use accord_types::Table;
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{DirectoryOp, State};
-use crate::channel::AcknowledgeRejection;
 use crate::directory::subscriptions::{
-    self, SUBSCRIPTIONS_MAX, Selection, Subscription, SubscriptionId,
+    self, AcknowledgeRejection, SUBSCRIPTIONS_MAX, Selection, Subscription, SubscriptionId,
 };
 use crate::directory::{NAME_BYTES_MAX, SUBSCRIPTIONS_LEVEL, has_server, keys};
 use crate::{ApplyResult, MachineError, NoRejection, Operation, View};

@@ -42,19 +42,35 @@ fn golden() {
     assert_eq!(codec::encode(&unsubscribe("w")), [25, 0, 1, b'w']);
     let mut directory = Directory::with_nodes(1, &[1]);
     directory.ask(&[create_server(1, "one"), create_channel(2, 1, "general")]);
-    directory.ask(&[subscribe(None, "w", 7), delete(Object::Channel([1; 16], [2; 16]))]);
+    directory.ask(&[
+        subscribe(None, "w", 7),
+        delete(Object::Channel([1; 16], [2; 16])),
+    ]);
     let rows = &directory.rows().state;
-    let row = [&[1, 1][..], &[7; 16], &[0, 1, b'w', 0, 1, 9, 2, 0], &selection].concat();
+    let row = [
+        &[1, 1][..],
+        &[7; 16],
+        &[0, 1, b'w', 0, 1, 9, 2, 0],
+        &selection,
+    ]
+    .concat();
     assert_eq!(rows[&vec![0x41, 0]], row);
     let key = [&[0x42, 0][..], &[7; 16], &1_u64.to_be_bytes()].concat();
-    assert_eq!(rows[&key], [&[1][..], &[7; 16], &[1; 16], &[2; 16], &[1, 5]].concat());
+    assert_eq!(
+        rows[&key],
+        [&[1][..], &[7; 16], &[1; 16], &[2; 16], &[1, 5]].concat()
+    );
 }
 
 #[test]
 fn scopes_have_their_own_slots_and_a_repeat_changes_nothing() {
     let mut directory = Directory::with_nodes(1, &[1]);
     directory.ask(&[create_server(1, "one"), subscribe(Some(1), "a", 1)]);
-    directory.ask(&[subscribe(None, "b", 2), subscribe(None, "c", 3), unsubscribe("b")]);
+    directory.ask(&[
+        subscribe(None, "b", 2),
+        subscribe(None, "c", 3),
+        unsubscribe("b"),
+    ]);
     directory.ask(&[subscribe(None, "d", 4), subscribe(None, "c", 5)]);
     let all = subscriptions::all(directory.rows()).unwrap();
     let found: Vec<_> = all.iter().map(|it| (it.id[0], it.slot)).collect();
@@ -65,7 +81,11 @@ fn scopes_have_their_own_slots_and_a_repeat_changes_nothing() {
 #[test]
 fn a_deletion_waits_for_each_subscription_and_ends_with_it() {
     let mut directory = Directory::with_nodes(1, &[1]);
-    directory.ask(&[create_server(1, "one"), subscribe(None, "a", 7), subscribe(Some(1), "b", 8)]);
+    directory.ask(&[
+        create_server(1, "one"),
+        subscribe(None, "a", 7),
+        subscribe(Some(1), "b", 8),
+    ]);
     directory.ask(&[2, 3, 4].map(|id| create_channel(id, 1, "some")));
     directory.ask(&[2, 3].map(|id| delete(Object::Channel([1; 16], [id; 16]))));
     assert_eq!(unreported(&directory, 1), [(7, 2), (8, 2)]);
