@@ -7,6 +7,7 @@ use accord_raft::Subscription;
 use accord_raft::machine::directory::subscriptions::EventTypes;
 use axum::Extension;
 use axum::extract::FromRequestParts;
+use axum::extract::RawQuery;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -29,6 +30,7 @@ use crate::ops::subscriptions::Definition;
 use crate::ops::subscriptions::Named;
 use crate::ops::subscriptions::PullRequest;
 use crate::ops::subscriptions::TYPE_NAMES;
+use crate::parse::query::Query;
 use crate::protocol::path;
 use crate::protocol::path::NameInPath;
 use crate::protocol::problem::Problem;
@@ -102,8 +104,15 @@ pub async fn define(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
     named: Named,
+    RawQuery(query): RawQuery,
     EmptyOrJson(definition): EmptyOrJson<Definition>,
 ) -> Result<Response, Problem> {
+    let query = Query::parse(query.as_deref())?;
+    let is_setting = |name: &&str| ["from", "types", "direct", "endpoint"].contains(name);
+    if let Some(name) = query.pairs().map(|(name, _)| name).find(is_setting) {
+        let detail = format!("\"{name}\" belongs in the JSON body, not in the query.");
+        return Err(Problem::bad_request(detail));
+    }
     let subscription = subscriptions::define(&app, &caller, &named, definition).await?;
     Ok(json_of(&view(&subscription)))
 }
@@ -191,7 +200,7 @@ fn view(subscription: &Subscription) -> SubscriptionView<'_> {
     let selected = TYPE_NAMES.iter().filter(|(_, it)| selection.types.has(*it));
     SubscriptionView {
         name: &subscription.name,
-        scope: subscription.server.map_or("cluster", |_| "server"),
+        scope: subscriptions::scope_name(subscription.server),
         server: subscription.server.map(Uuid::from_bytes),
         from: if subscription.has_history {
             "start"

@@ -69,8 +69,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const LEASE_MS: RangeInclusive<u64> = 100..=3_600_000;
 const DELAY_MS: RangeInclusive<u32> = 0..=3_600_000;
 const EVENTS: RangeInclusive<usize> = 1..=10_000;
-/// Each receipt is a write to its channel.
-const RECEIPTS_MAX: usize = 1_000;
+/// Each receipt is a write to its channel, and this many fit a request's body.
+const RECEIPTS_MAX: usize = 500;
 
 /// The name of a subscription in its scope.
 #[derive(Clone, Debug)]
@@ -90,6 +90,9 @@ pub struct Definition {
     #[serde(alias = "channels")]
     channel: Option<serde::de::IgnoredAny>,
     server: Option<Uuid>,
+    scope: Option<String>,
+    /// A likely typo, which would remove the filter.
+    r#type: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -112,8 +115,7 @@ pub async fn list(app: &App, scope: Scope) -> Result<Vec<Subscription>, Problem>
 pub async fn find_current(app: &App, named: &Named) -> Result<Subscription, Problem> {
     let mut all = list(app, named.scope).await?.into_iter();
     all.find(|it| it.name == named.name).ok_or_else(|| {
-        let detail = "There is no such subscription here. Create it with PUT, or check its scope: those of the cluster \
-                      are under /api/subscriptions, and others under their server.";
+        let detail = "There is no such subscription in this scope. The cluster and each server have their own.";
         Problem::new(kind::UNKNOWN, detail)
     })
 }
@@ -312,14 +314,20 @@ impl Definition {
                 "does not exist: name an \"endpoint\" of cluster.toml",
             ));
         }
-        if self
-            .server
-            .is_some_and(|it| Some(it.into_bytes()) != server)
-        {
-            return Err(invalid(
-                "server",
+        if self.r#type.is_some() {
+            return Err(invalid("type", "does not exist: list the \"types\""));
+        }
+        let differs = |field| {
+            Err(invalid(
+                field,
                 "differs from the path, which decides the scope",
-            ));
+            ))
+        };
+        if (self.server).is_some_and(|it| Some(it.into_bytes()) != server) {
+            return differs("server");
+        }
+        if (self.scope).is_some_and(|it| it != scope_name(server)) {
+            return differs("scope");
         }
         if self.channel.is_some() {
             return Err(invalid(
@@ -370,6 +378,10 @@ fn parse_types(names: &[String]) -> Result<EventTypes, Problem> {
         })
     };
     names.iter().map(parse).collect()
+}
+
+pub fn scope_name(server: Option<Id>) -> &'static str {
+    server.map_or("cluster", |_| "server")
 }
 
 fn server_of(scope: Scope) -> Option<Id> {

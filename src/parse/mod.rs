@@ -41,12 +41,25 @@ pub fn object<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes).map_err(|error| {
         use serde_json::error::Category;
         match error.classify() {
-            Category::Data => format!("The JSON object is invalid: {error}."),
+            Category::Data => match invalid_field::<T>(bytes) {
+                Some(field) => {
+                    format!("The JSON object is invalid: {error}, in the field \"{field:.80}\".")
+                }
+                None => format!("The JSON object is invalid: {error}."),
+            },
             Category::Syntax | Category::Eof | Category::Io => {
                 format!("This is not valid JSON: {error}.")
             }
         }
     })
+}
+
+/// Parses an invalid object again, to find the field that caused the error. Valid input does not pay for that.
+fn invalid_field<T: DeserializeOwned>(bytes: &[u8]) -> Option<String> {
+    let mut parser = serde_json::Deserializer::from_slice(bytes);
+    let error = serde_path_to_error::deserialize::<_, T>(&mut parser).err()?;
+    let path = error.path();
+    path.iter().next().map(|_| path.to_string())
 }
 
 #[cfg(test)]
@@ -72,6 +85,7 @@ mod tests {
         assert_eq!(named.name, "a");
         let marked = object::<Named>("\u{feff}{\"name\":\"a\"}".as_bytes());
         assert_eq!(marked, Ok(named));
+        refused(br#"{"name":1}"#, "in the field \"name\"");
         refused(b"", "not valid JSON");
         refused(b"{\"name\":\"a\"", "not valid JSON");
         refused(b"{\"name\":\"a\"} x", "not valid JSON");

@@ -112,6 +112,7 @@ struct Filter<'a, T>(T, Collector<'a>);
 
 /// A field's name. It is borrowed unless it contains an escape.
 #[derive(Deserialize)]
+#[serde(transparent)]
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for Filter<'_, D> {

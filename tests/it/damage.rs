@@ -1,6 +1,7 @@
 //! Damaged table files: reads and backups use another replica, and the node repairs itself.
 
 use std::path::Path;
+use std::time::Duration;
 
 use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, Message, wait_until};
 use serde_json::Value;
@@ -13,6 +14,8 @@ use crate::writer::{Writer, assert_kept, read_whole};
 /// Enough for several blocks per channel.
 const MESSAGES: u64 = 30;
 const TEXT_BYTES: usize = 3_000;
+/// A node waits a minute for a peer that cannot fetch its replica before this node has restarted too.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(180);
 
 struct Filled {
     channel: ChannelRef,
@@ -68,7 +71,7 @@ async fn scrub(api: &Api) {
 }
 
 async fn wait_for_view(api: &Api, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    let reached = wait_until(what, SOON * 3, || async {
+    let reached = wait_until(what, REPAIRED_WITHIN, || async {
         let response = api.get("/api/cluster").await.map_err(|it| it.to_string())?;
         let view: Value = response.json().unwrap();
         holds(&view).then(|| view.clone()).ok_or(view.to_string())
@@ -232,7 +235,7 @@ fn reads_and_backups_use_an_intact_replica() {
 
 #[test]
 fn a_channel_without_an_intact_copy_says_so_and_keeps_its_data() {
-    run(240, async {
+    run(400, async {
         for nodes in [1, 3] {
             let cluster = own_cluster(nodes).await;
             let (filled, api) = (fill(&cluster, 2).await, cluster.api(1));

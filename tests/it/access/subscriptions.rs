@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::private::{create_private, ok, open_direct, open_team};
+use super::private::{create_private, open_direct, open_team};
 use crate::subscriptions::{Worker, in_server, summary};
 use crate::support::{assert_problem, run};
 
@@ -16,13 +16,7 @@ fn direct_conversations_need_impersonate_for_every_batch() {
         let private = create_private(&ada, server, &["bea"]).await;
         let direct = open_direct(&ada, server, &["bea"]).await;
         for channel in [&private, &direct] {
-            ok(
-                &ada,
-                "POST",
-                &channel.messages(),
-                json!({ "message": "hush" }),
-            )
-            .await;
+            ada.post(channel, "ada", "hush").await.unwrap();
         }
         let messages = json!({ "from": "start", "types": ["message"] });
         let worker = Worker::create(&backend, &in_server(&it.channel, "w"), messages).await;
@@ -48,13 +42,7 @@ fn direct_conversations_need_impersonate_for_every_batch() {
             .await;
         let revoke = async {
             it.rule("DELETE", &grant, &[]).await;
-            ok(
-                &ada,
-                "POST",
-                &private.messages(),
-                json!({ "message": "later" }),
-            )
-            .await;
+            ada.post(&private, "ada", "later").await.unwrap();
         };
         let (response, ()) = tokio::join!(
             worker.send("POST", "/pull", json!({ "wait_ms": 60_000 })),

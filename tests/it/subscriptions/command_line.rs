@@ -31,7 +31,7 @@ fn tail_prints_each_event_once_and_acknowledges_it() {
         let tail = format!("tail {server} --subscription w --no-follow");
         let text = stdout(command(&tail).await);
         assert!(
-            text.contains("channel_created") && text.contains("one\\u001b[2J"),
+            text.contains("channel created") && text.contains("one\\u001b[2J"),
             "{text}"
         );
         room.edit(1, "two").await;
@@ -41,6 +41,11 @@ fn tail_prints_each_event_once_and_acknowledges_it() {
             [&line["type"], &line["message"], &line["channel"]],
             ["edited", "two", &room.channel.channel]
         );
+        room.edit(1, "three\nlines\nlong").await;
+        let text = stdout(command(&tail).await);
+        assert!(text.contains("~1  edited: three"), "{text}");
+        let lines = text.lines().map(|it| it.starts_with(&room.channel.channel));
+        assert!(lines.eq([true; 3]), "{text}");
         assert_eq!(stdout(command(&tail).await), "");
 
         assert_ends(

@@ -86,7 +86,9 @@ impl Worker {
         }
         let pulled = wait_until("a batch", SOON * 2, || async {
             let batches = self.try_pull(request.clone()).await;
-            Some(batches).filter(|it| !it.is_empty()).ok_or("none")
+            Some(batches)
+                .filter(|it| !it.is_empty())
+                .ok_or("none".to_owned())
         });
         pulled.await.unwrap()
     }
@@ -341,6 +343,8 @@ fn bad_requests_name_their_cause_and_change_nothing() {
             (json!({ "url": "http://127.0.0.1:1/" }), 400, "url"),
             (json!({ "channel": room.channel.channel }), 400, "channel"),
             (json!({ "server": NOBODY }), 400, "server"),
+            (json!({ "scope": "cluster" }), 400, "scope"),
+            (json!({ "type": ["message"] }), 400, "types"),
         ] {
             worker.refused(("PUT", ""), body, status, cause).await;
         }
@@ -365,6 +369,7 @@ fn bad_requests_name_their_cause_and_change_nothing() {
         worker
             .refused(("PUT", "X"), json!({}), 400, "lower-case")
             .await;
+        (worker.refused(("PUT", "?from=start"), json!({}), 400, "body")).await;
         // A client can send back what it has read.
         worker.ok("PUT", "", before.clone()).await;
         assert_eq!(worker.wait_behind(0).await, before);

@@ -94,7 +94,7 @@ fn push_waits_for_the_resume_after_a_restore() {
         let counted = wait_until("the count", SOON, || async {
             (batches().await.unwrap() == 1.0)
                 .then_some(())
-                .ok_or("another count")
+                .ok_or("another count".to_owned())
         });
         counted.await.unwrap();
     });

@@ -54,7 +54,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     // Damaged data.
     runner.spawn(scrub::pass::Passes::new(services.scrub.clone()));
     runner.spawn(scrub::exchange::SendReports::new(services.scrub.clone()));
-    runner.spawn_when(scrub::pause::Pauses::start(services.scrub.clone()));
+    runner.spawn_when(scrub::pause::Pauses::start(services.scrub.clone(), transport.alive_changes()));
     runner.spawn(scrub::refill::Refill(services.scrub.clone()));
 
     // The open groups.

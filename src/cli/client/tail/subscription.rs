@@ -5,11 +5,12 @@
 use hyper::http::Method;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 use serde_json::json;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
-use super::Envelope;
+use super::transcript::Transcript;
 use crate::cli::client::error::Error;
 use crate::cli::client::http::Request;
 use crate::cli::client::message::Message;
@@ -100,22 +101,38 @@ async fn fetch<T: serde::de::DeserializeOwned>(
 }
 
 fn print(output: Output, batch: &Batch) -> Result<(), Error> {
-    let (server, channel, mut text) = (batch.server, batch.channel, String::new());
-    for event in batch.events.iter().map(|it| it.get()) {
-        let fields = event.strip_prefix('{').unwrap_or(event);
-        text += &match output.is_json {
-            true => printable(&format!(
-                r#"{{"server":"{server}","channel":"{channel}",{fields}"#
-            )),
-            false if serde_json::from_str::<Envelope>(event)?.kind == "message" => {
-                format!(
-                    "{channel} {}",
-                    serde_json::from_str::<Message>(event)?.to_text()
-                )
-            }
-            false => format!("{channel} {}", printable(event)),
-        };
-        text.push('\n');
-    }
-    output.write(&text)
+    let (server, channel) = (batch.server, batch.channel);
+    let events = batch.events.iter().map(|it| it.get());
+    let lines: String = match output.is_json {
+        true => (events.map(|event| event.strip_prefix('{').unwrap_or(event)))
+            .map(|fields| format!(r#"{{"server":"{server}","channel":"{channel}",{fields}"#))
+            .map(|line| printable(&line) + "\n")
+            .collect(),
+        false => (events.map(to_text).collect::<Result<String, _>>()?.lines())
+            .flat_map(|line| [channel.to_string(), format!(" {line}\n")])
+            .collect(),
+    };
+    output.write(&lines)
+}
+
+/// Returns whole lines. Other workers may get a stream's other parts, so each part has its own line.
+fn to_text(event: &str) -> Result<String, Error> {
+    let line = |text: &str| format!("{:>6}  {}\n", "~", printable(text));
+    let fields: Value = serde_json::from_str(event)?;
+    Ok(match fields["type"].as_str().unwrap_or_default() {
+        "message" => serde_json::from_str::<Message>(event)?.to_text() + "\n",
+        "edited" | "deleted" | "reaction" => {
+            Transcript::default().change(serde_json::from_value(fields)?)
+        }
+        "state" => Transcript::default().state(&serde_json::from_str(event)?),
+        "appended" => line(&format!(
+            "appended to {}: {}",
+            fields["seq"], fields["text"]
+        )),
+        "trimmed" => line(&format!("trimmed below {}", fields["oldest"])),
+        "channel_created" => line(&format!("channel created: {}", fields["name"])),
+        "channel_deleted" => line("channel deleted"),
+        "gap" => line(&format!("gap: {}", fields["reason"])),
+        _ => line(event),
+    })
 }

@@ -45,6 +45,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct Pauses {
     scrub: Arc<Scrub>,
     changes: watch::Receiver<()>,
+    alive_changes: watch::Receiver<u64>,
     /// The time since which damage is known.
     since: Option<Instant>,
     /// The time since which this node waits for peers that are starting or repairing replicas.
@@ -70,13 +71,14 @@ struct Plan {
 }
 
 impl Pauses {
-    pub(crate) async fn start(scrub: Arc<Scrub>) -> Self {
+    pub(crate) async fn start(scrub: Arc<Scrub>, alive_changes: watch::Receiver<u64>) -> Self {
         while scrub.groups.directory().is_caught_up().await.is_err() {
             pause(POLL_INTERVAL).await;
         }
         lock(&scrub.state).phase = Phase::Running;
         Pauses {
             changes: scrub.ctx.store.watch_damage(),
+            alive_changes,
             scrub,
             since: None,
             waiting_since: None,
@@ -203,6 +205,10 @@ impl Controller for Pauses {
         let is_urgent = !damage.halted.is_empty() || !damage.blocking.is_empty();
         let is_collecting =
             waited < SETTLE_TIME || (waited < PATIENCE && scrub.is_verifying_files());
+        // A peer that returns may bring an intact replica.
+        if self.alive_changes.borrow_and_update().has_changed() {
+            self.postponed = None;
+        }
         let is_postponed =
             |(same, until): &(_, Instant)| *same == damage && Instant::now() < *until;
         if !has_level

@@ -92,6 +92,8 @@ struct Entry {
     /// Whether the channel was added again since its turn began.
     has_news: bool,
     is_deleted: bool,
+    /// Whether its last turn was for its deletion.
+    has_sent_deletion: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,6 +155,7 @@ impl Queue {
                     stalls: 0,
                     has_news: false,
                     is_deleted,
+                    has_sent_deletion: false,
                 };
                 self.entries.insert(group, entry);
                 self.make_ready(group, false);
@@ -187,7 +190,7 @@ impl Queue {
         if entry.failures > 0 && !is_first {
             return None;
         }
-        entry.has_news = false;
+        (entry.has_news, entry.has_sent_deletion) = (false, entry.is_deleted);
         let turn = Turn {
             group,
             lease,
@@ -259,6 +262,11 @@ impl Queue {
         let Some(entry) = entry.filter(|it| it.state.lease() == Some(lease)) else {
             return false;
         };
+        if entry.is_deleted && !entry.has_sent_deletion {
+            // The deletion is another batch, which has not failed.
+            self.make_ready(group, false);
+            return true;
+        }
         let usual = entry.failures.checked_sub(1);
         let delay = delay.or(usual.map(|it| backoff(RETRY_MIN, RETRY_MAX, it)));
         entry.failures = entry.failures.saturating_add(1);
@@ -494,6 +502,19 @@ mod tests {
         served.sort_unstable();
         assert!(served.into_iter().eq(1..=count));
         assert_eq!((queue.len(), queue.since_ms()), (0, None));
+    }
+
+    #[test]
+    fn a_deletion_inherits_no_failure() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        queue.add(behind(1, 1, Kind::Awake));
+        lease(&mut queue, 1, now).unwrap();
+        queue.add(behind(1, 1, Kind::Deleted));
+        for (number, failures) in [(1, 0), (2, 1)] {
+            assert!(queue.fail((GroupId(1), number), None, None, now));
+            let turn = lease(&mut queue, number + 1, now).unwrap();
+            assert_eq!((turn.is_deleted, turn.failures), (true, failures));
+        }
     }
 
     #[test]
