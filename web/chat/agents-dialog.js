@@ -1,10 +1,10 @@
 // The dialog in which managers list a server's agents, and choose who may run its workers.
 
-import { html, nothing, render, repeat } from "../ui/draw.js";
-import { reason } from "../ui/format.js";
+import { html, nothing, repeat } from "../ui/draw.js";
 import { icon } from "../ui/icons.js";
-import { failure, iconButton } from "../ui/parts.js";
-import { confirmDeletion, createDialog, formDialog } from "../ui/prompt.js";
+import { listDialog } from "../ui/list-dialog.js";
+import { iconButton } from "../ui/parts.js";
+import { confirmDeletion, formDialog } from "../ui/prompt.js";
 import { openAgentForm } from "./agent-form.js";
 import { peopleField } from "./people-field.js";
 import { listWorkers, setWorkRight } from "./work-grants.js";
@@ -18,18 +18,17 @@ import { listWorkers, setWorkRight } from "./work-grants.js";
 export function openAgentsDialog({ session, directory }, server) {
   const { client, names } = session;
   const path = `/api/servers/${server}/agents`;
-  const dialog = createDialog("Agents");
   /** @type {Agent[] | undefined} */
   let agents;
   /** @type {string[] | undefined} Absent unless the user may read the server's grants. */
   let workers;
-  let error = "";
-
-  /** @param {() => Promise<unknown>} action */
-  async function attempt(action) {
-    error = await action().then(() => "", reason);
-    draw();
-  }
+  const { attempt, focusTitle, signal } = listDialog({
+    title: "Agents",
+    hint: "An agent replies to commands. Only the server's managers can change its agents.",
+    body,
+    buttons: () =>
+      html`<button class="primary" ?disabled=${!agents} @click=${() => edit()}>${icon("plus")}Add agent</button>`,
+  });
 
   function reload() {
     directory.agents.refresh();
@@ -38,14 +37,11 @@ export function openAgentsDialog({ session, directory }, server) {
     });
   }
 
-  /** A dialog returns the focus to its opener, so the focus first leaves a row that will be removed. */
-  const focusList = () => /** @type {HTMLElement | null} */ (dialog.querySelector("h2"))?.focus();
-
   /** @param {string} [name] */
   function edit(name) {
     return attempt(async () => {
       const current = name && (await client.request(`${path}/${name}`));
-      if (dialog.open) openAgentForm(session, path, agents ?? [], current, reload);
+      if (!signal.aborted) openAgentForm(session, path, agents ?? [], current, reload);
     });
   }
 
@@ -53,7 +49,7 @@ export function openAgentsDialog({ session, directory }, server) {
   function remove(name) {
     const consequence = html`
       <p class="muted">This deletes <strong>${name}</strong> and cancels its unfinished jobs. Its messages are kept.</p>`;
-    focusList();
+    focusTitle();
     confirmDeletion("Delete this agent?", consequence, async (signal) => {
       await client.request(`${path}/${name}`, { method: "DELETE", signal });
       await reload();
@@ -72,7 +68,7 @@ export function openAgentsDialog({ session, directory }, server) {
 
   /** @param {string} user */
   function revoke(user) {
-    focusList();
+    focusTitle();
     return attempt(() => setWorkRight(client, server, [user], false).finally(reload));
   }
 
@@ -111,25 +107,12 @@ export function openAgentsDialog({ session, directory }, server) {
       </div>`;
   }
 
-  function draw() {
-    const content = html`
-      <div class="stack">
-        <h2 tabindex="-1">Agents</h2>
-        <p class="muted">An agent replies to commands. Only the server's managers can change its agents.</p>
-        ${agents || error ? nothing : html`<p class="muted">Loading…</p>`}
-        <ul class="stack" aria-label="Agents">${repeat(agents ?? [], ({ name }) => name, agentRow)}</ul>
-        ${workers ? workersView(workers) : nothing}
-        ${failure(error)}
-        <div class="row wrap buttons">
-          <button @click=${() => dialog.close()}>Close</button>
-          <button class="primary" ?disabled=${!agents} @click=${() => edit()}>${icon("plus")}Add agent</button>
-        </div>
-      </div>`;
-    render(content, dialog);
+  function body() {
+    if (!agents) return undefined;
+    return html`
+      <ul class="stack" aria-label="Agents">${repeat(agents, ({ name }) => name, agentRow)}</ul>
+      ${workers ? workersView(workers) : nothing}`;
   }
 
-  dialog.className = "settings";
-  draw();
-  dialog.showModal();
   reload();
 }
