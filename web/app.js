@@ -1,8 +1,11 @@
-// All state of a signed-in page, and what the address selects: `#/cluster`, or `#/chat/SERVER/CHANNEL`.
+// All state of a signed-in page, and what the address selects: `#/cluster`, `#/chat/SERVER/CHANNEL`,
+// or a message of that channel.
 
 import { offerFocus } from "./chat/composer.js";
 import { Directory } from "./chat/directory.js";
+import { parseMessageLink, showLinked } from "./chat/links.js";
 import { Room } from "./chat/room.js";
+import { unsentTexts } from "./chat/unsent.js";
 import { Monitor } from "./cluster/monitor.js";
 import { Traffic } from "./cluster/traffic.js";
 import { Session } from "./session.js";
@@ -10,7 +13,7 @@ import { redraw } from "./ui/draw.js";
 import { focusMain, unreadText } from "./ui/parts.js";
 
 const ID = /[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}/g;
-/** The channels visited last stay joined, and keep their drafts. */
+/** The channels visited last stay joined. */
 const ROOMS_MAX = 30;
 const MEMBERS_REFRESH_MS = 5_000;
 /** A burst of invitations causes one refresh of the lists. */
@@ -25,15 +28,15 @@ export class App {
   #own;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #refresh;
+  /** The link to a message that is being looked up. */
+  #followedLink = "";
 
   /**
    * @param {import("./site.js").Site} site
    * @param {import("./session.js").Identity} identity
    * @param {() => void} restart Begins a new session with the remembered name or token.
-   * @param {Map<string, import("./chat/room.js").Unsent>} unsent Of the session before, by the channel's id.
    */
-  constructor(site, identity, restart, unsent = new Map()) {
-    this.unsent = unsent;
+  constructor(site, identity, restart) {
     this.restart = restart;
     this.session = new Session(site, identity);
     this.monitor = new Monitor(this.session);
@@ -43,6 +46,9 @@ export class App {
       for (const room of this.rooms.values()) room.note("swap", this.session.failover);
       this.monitor.poll();
     };
+    this.session.client.on("state", ({ status }) => {
+      if (status === "connected") unsentTexts.assignTo(identity.username ? "" : this.session.username);
+    });
     this.session.memberships.on("state", (state) => this.#membershipsChanged(state));
     this.session.poll(MEMBERS_REFRESH_MS, () => this.room?.isShown && this.room.members.refresh());
     if (site.settings.dev) this.monitor.start();
@@ -74,6 +80,7 @@ export class App {
     }
     this.#updateTitle();
     redraw();
+    this.#followLink();
     if (this.room === before) return;
     this.room?.members.refresh();
     requestAnimationFrame(offerFocus);
@@ -105,6 +112,18 @@ export class App {
   close() {
     this.session.client.close();
     document.title = "Accord";
+  }
+
+  /** Shows the message that the address names, and then takes it out of the address, so that the link works again. */
+  async #followLink() {
+    const { room } = this;
+    const { hash } = location;
+    const link = parseMessageLink(hash);
+    if (!room || !link || hash === this.#followedLink) return;
+    this.#followedLink = hash;
+    const isAdmitted = await showLinked(room, link);
+    if (hash === this.#followedLink) this.#followedLink = "";
+    if (isAdmitted && hash === location.hash) history.replaceState(null, "", hash.slice(0, hash.lastIndexOf("/")));
   }
 
   /** A hidden tab draws nothing, so its title is set directly. */
@@ -153,10 +172,8 @@ export class App {
     const isDue = room !== this.room && room?.channel.state.status === "closed";
     if (isDue || room?.channel.server !== server) {
       room?.channel.leave();
-      const unsent = this.unsent.get(id) ?? { drafts: new Map(), refused: [] };
-      this.unsent.set(id, unsent);
       const { session, directory } = this;
-      room = new Room(session, server, id, directory.agents, unsent, (ms) => this.monitor.history.acknowledged(ms));
+      room = new Room(session, server, id, directory.agents, (ms) => this.monitor.history.acknowledged(ms));
     }
     room.agents = this.directory.agents;
     this.rooms.delete(id);
@@ -164,7 +181,7 @@ export class App {
     for (const { channel } of [...this.rooms.values()].slice(0, -ROOMS_MAX)) {
       channel.leave();
       this.rooms.delete(channel.id);
-      this.unsent.delete(channel.id);
+      unsentTexts.release(channel.id);
     }
     return room;
   }

@@ -1,7 +1,9 @@
 // The page at `/`: it asks the node what kind of cluster this is, then shows a session or the sign-in.
 
 import { App } from "./app.js";
+import { onComposerShortcut } from "./chat/composer.js";
 import { keepScroll } from "./chat/scroll.js";
+import { unsentTexts } from "./chat/unsent.js";
 import { appView } from "./layout.js";
 import { signInView } from "./sign-in.js";
 import { Site } from "./site.js";
@@ -21,10 +23,11 @@ let app;
  */
 function begin(site) {
   const identity = identify(site);
-  // After signing out, the next user of this tab must not see the drafts.
   const isSignOut = app?.session.identity.token && !identity?.token;
   app?.close();
-  app = identity && new App(site, identity, () => begin(site), isSignOut ? undefined : app?.unsent);
+  // After signing out, the next user of this tab must not see the drafts.
+  if (isSignOut) unsentTexts.assignTo("");
+  app = identity && new App(site, identity, () => begin(site));
   redraw();
 }
 
@@ -53,6 +56,7 @@ try {
   const site = await Site.load();
   begin(site);
   addEventListener("hashchange", () => app?.navigate());
+  addEventListener("keydown", (event) => app && onComposerShortcut(app, event));
   // A message can also come into view without a draw: the tab is shown again, or a drawer closes.
   for (const event of ["visibilitychange", "toggle"]) document.addEventListener(event, redraw, { capture: true });
   addEventListener("resize", redraw);

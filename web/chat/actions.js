@@ -1,4 +1,4 @@
-// The menu of a message: react, reply, edit, delete.
+// The menu of a message: react, reply, copy a link, edit, delete.
 //
 // The page does not know the user's rights. It offers an action, and shows the node's reason if that refuses it.
 
@@ -7,6 +7,7 @@ import { icon } from "../ui/icons.js";
 import { menuItem, openMenu } from "../ui/menu.js";
 import { confirmDeletion, prompt } from "../ui/prompt.js";
 import { isEditable, startEdit } from "./edit.js";
+import { copyMessageLink } from "./links.js";
 import { openThread } from "./navigation.js";
 import { startReply } from "./reply.js";
 import { findIn } from "./scroll.js";
@@ -23,12 +24,12 @@ const PREVIEW_CHARS = 200;
  * @param {number | undefined} thread The pane that shows the message.
  */
 export function actionsButton(room, message, thread) {
-  if (!room.mayWrite || message.deleted) return nothing;
+  if (room.channel.state.status === "closed" || message.deleted) return nothing;
   /** @param {Event} event */
   const open = ({ currentTarget }) =>
     openMenu(/** @type {Element} */ (currentTarget), "Message actions", items(room, message, thread));
   return html`
-    <button class="quiet square actions" aria-label="Message actions" title="React, reply, edit or delete"
+    <button class="quiet square actions" aria-label="Message actions" title="Message actions"
       aria-haspopup="dialog" @click=${open}>${icon("more")}</button>`;
 }
 
@@ -47,6 +48,8 @@ export function toggleReaction(room, message, key) {
  * @param {number | undefined} thread
  */
 function items(room, message, thread) {
+  const copyLink = menuItem("link", "Copy link", () => copyMessageLink(room, message));
+  if (!room.mayWrite) return copyLink;
   const { era } = room.channel.state;
   /** @param {() => unknown} action It is refused if the channel was recovered while the menu was open. */
   const checked = (action) => () =>
@@ -69,6 +72,7 @@ function items(room, message, thread) {
     ${menuItem("smile", "Other reaction…", askKey)}
     ${message.agent ? menuItem("reply", "Reply", answer) : nothing}
     ${thread ? nothing : menuItem("chat", "Reply in thread", reply)}
+    ${copyLink}
     ${isEditable(room, message) ? menuItem("edit", "Edit", edit) : nothing}
     ${menuItem("trash", "Delete…", remove, "bad")}`;
 }

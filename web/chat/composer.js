@@ -1,13 +1,13 @@
 // Writing: Enter sends, Shift+Enter breaks the line, Up edits the last message, a slash offers the agents' commands.
 
-import { drawKeystroke, drawNow, html, isEnter, nothing, submitted, typed } from "../ui/draw.js";
+import { drawKeystroke, drawNow, html, nothing, submitted, typed } from "../ui/draw.js";
 import { minute } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
-import { failure, isTouch } from "../ui/parts.js";
+import { failure, isSubmitKey, isTouch } from "../ui/parts.js";
 import { prompt } from "../ui/prompt.js";
 import { isEditable, startEdit } from "./edit.js";
 import { blockNotice } from "./members-view.js";
-import { showNewest } from "./navigation.js";
+import { showNewest, uncoverChannel } from "./navigation.js";
 import { cancelReply, replyTargetView } from "./reply.js";
 import { findIn, scrollToEnd } from "./scroll.js";
 
@@ -59,6 +59,23 @@ export function offerFocus() {
   if (document.activeElement?.matches("body, main") && !isTouch()) focusComposer();
 }
 
+/**
+ * Focuses the field of the open thread, or else the channel's, on Ctrl+/ or Cmd+/.
+ * @param {import("../app.js").App} app
+ * @param {KeyboardEvent} event
+ */
+export function onComposerShortcut({ room }, event) {
+  // Some layouts need Shift for a slash, and Windows reports AltGr as Ctrl+Alt.
+  const isShortcut = event.key === "/" && (event.ctrlKey || event.metaKey) && !event.altKey;
+  if (!isShortcut || !room?.isShown || document.querySelector("dialog[open]")) return;
+  event.preventDefault();
+  /** @type {HTMLElement | null} */ (document.querySelector(".drawer:popover-open"))?.hidePopover();
+  const thread = document.querySelector(".panel .composer textarea") ? room.thread?.seq : undefined;
+  if (!thread) uncoverChannel(room);
+  drawNow();
+  focusComposer(thread);
+}
+
 /** @param {number} [thread] */
 export function focusComposer(thread) {
   findIn(thread, ".composer textarea")?.focus();
@@ -101,7 +118,7 @@ function editor(room, placeholder, thread) {
       return cancelReply(room, thread);
     }
     const own = event.key === "ArrowUp" && !draft && lastEditable(room, thread);
-    if (!own && !isEnter(event)) return;
+    if (!own && !isSubmitKey(event)) return;
     event.preventDefault();
     if (own) startEdit(room, own, thread);
     else send(room, thread);
@@ -114,7 +131,7 @@ function editor(room, placeholder, thread) {
     ${suggestions(room, thread)}${replyTargetView(room, thread)}
     <form class="editor" @submit=${submitted(() => send(room, thread))}>
       <textarea rows="1" dir="auto" aria-label=${thread ? "Reply" : "Message"} placeholder=${placeholder}
-        enterkeyhint="send" .value=${draft} @input=${onInput} @keydown=${onKey}></textarea>
+        aria-keyshortcuts="Control+/ Meta+/" .value=${draft} @input=${onInput} @keydown=${onKey}></textarea>
       ${thread || isReply ? nothing : later}
       <button class="primary square" aria-label=${verb} title=${verb} ?disabled=${isBlank}>${icon("send")}</button>
     </form>`;

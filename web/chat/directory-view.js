@@ -9,6 +9,7 @@ import { openAgentsDialog } from "./agents-dialog.js";
 import { LISTED_MAX } from "./directory.js";
 import { peopleField } from "./people-field.js";
 import { openServerSettings } from "./settings.js";
+import { unsentTexts } from "./unsent.js";
 
 /** @import { ChannelInfo } from "../../accord.js" */
 /** @import { App } from "../app.js" */
@@ -59,10 +60,12 @@ function channelLink({ session, rooms }, channel) {
   const name = session.nameOf(channel);
   const others = users?.filter((user) => user !== session.username).join(", ");
   const sign = users ? avatar(name, agent || others || session.username) : icon(channel.private ? "lock" : "hash");
+  const draft = html`<span class="row" title="Draft">${icon("edit")}<span class="unseen">draft</span></span>`;
   const label = html`
     ${sign}<span class="grow clip" title=${others || nothing}>${name}</span>
     ${agent ? agentBadge() : nothing}
-    ${channel.private && !users ? html`<span class="unseen">private</span>` : nothing}${unreadBadge(unread)}`;
+    ${channel.private && !users ? html`<span class="unseen">private</span>` : nothing}${unreadBadge(unread)}
+    ${unsentTexts.hasDraft(id) && !room?.isShown ? draft : nothing}`;
   return navLink(`#/chat/${server_id}/${id}`, room?.isShown ?? false, label);
 }
 

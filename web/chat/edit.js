@@ -1,8 +1,8 @@
 // Editing a message in place: Enter saves, Escape cancels.
 
-import { drawKeystroke, drawNow, html, isEnter, redraw, submitted, typed } from "../ui/draw.js";
+import { drawKeystroke, drawNow, html, redraw, submitted, typed } from "../ui/draw.js";
 import { reason } from "../ui/format.js";
-import { failure } from "../ui/parts.js";
+import { failure, isSubmitKey } from "../ui/parts.js";
 import { findIn } from "./scroll.js";
 
 /** @import { Message } from "../../accord.js" */
@@ -55,7 +55,7 @@ export function editView(room, message, edit) {
   /** @param {KeyboardEvent} event */
   const onKey = (event) => {
     const isEscape = event.key === "Escape" && !event.isComposing;
-    if (!isEscape && !(isEnter(event) && event.target instanceof HTMLTextAreaElement)) return;
+    if (!isEscape && !(isSubmitKey(event) && event.target instanceof HTMLTextAreaElement)) return;
     event.preventDefault();
     if (isEscape) cancel();
     else save(room, message, edit);
@@ -63,7 +63,7 @@ export function editView(room, message, edit) {
   return html`
     <form class="edit stack" @submit=${submitted(() => save(room, message, edit))} @keydown=${onKey}>
       <div class="editor">
-        <textarea rows="1" dir="auto" aria-label="Edited text" enterkeyhint="done" ?readonly=${edit.isSaving}
+        <textarea rows="1" dir="auto" aria-label="Edited text" ?readonly=${edit.isSaving}
           .value=${edit.text} @input=${onInput}></textarea>
       </div>
       ${failure(edit.error || (message.deleted ? "This message was deleted." : ""))}

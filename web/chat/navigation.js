@@ -53,7 +53,7 @@ export function closePanel(room) {
 }
 
 /**
- * Shows a search result: a reply in its thread, any other message in the channel.
+ * Shows a search result or a linked message: a reply in its thread, any other message in the channel.
  * @param {Room} room
  * @param {Message} message
  */
@@ -82,8 +82,7 @@ export function showInChannel(room, seq) {
   return room.session.attempt(async () => {
     await room.locate(seq);
     if (room.target !== seq || !room.isShown) return;
-    // On a narrow screen the panel covers the channel.
-    if (!findIn(undefined, ".log")?.checkVisibility({ visibilityProperty: true })) room.panel = undefined;
+    uncoverChannel(room);
     room.viewport.moveTo(seq);
     drawNow();
     reveal(seq);
@@ -101,8 +100,18 @@ export function showNewest(room, thread) {
   scrollToEnd(thread);
 }
 
-/** @param {OpenThread["view"]} view */
-function nextState(view) {
+/**
+ * Closes the side panel if it covers the channel, as it does on a narrow screen.
+ * @param {Room} room
+ */
+export function uncoverChannel(room) {
+  if (document.querySelector(".conversation")?.checkVisibility({ visibilityProperty: true })) return;
+  room.closeThread();
+  room.panel = undefined;
+}
+
+/** @param {{on(event: "state", listener: () => void): () => void}} view A channel or a thread. */
+export function nextState(view) {
   return new Promise((resolve) => {
     const remove = view.on("state", () => resolve(remove()));
   });

@@ -5,7 +5,7 @@ import { iconButton } from "../ui/parts.js";
 import { focusComposer } from "./composer.js";
 import { findLoaded } from "./copies.js";
 import { quote } from "./message.js";
-import { openThread } from "./navigation.js";
+import { openThread, uncoverChannel } from "./navigation.js";
 
 /** @import { Room } from "./room.js" */
 
@@ -16,11 +16,7 @@ import { openThread } from "./navigation.js";
  */
 export function startReply(room, message) {
   if (message.thread) openThread(room, message.thread);
-  // On a narrow screen, a panel covers the channel's field.
-  else if (!isComposerVisible()) {
-    room.closeThread();
-    room.panel = undefined;
-  }
+  else uncoverChannel(room);
   room.setReplyTarget(message);
   drawNow();
   focusComposer(message.thread);
@@ -51,8 +47,4 @@ export function replyTargetView(room, thread) {
       <span class="grow">${current ? quote(room, current) : html`<small><bdi>${target.username}</bdi></small>`}</span>
       ${iconButton("close", "Cancel reply", () => cancelReply(room, thread))}
     </div>`;
-}
-
-function isComposerVisible() {
-  return document.querySelector(".conversation")?.checkVisibility({ visibilityProperty: true });
 }

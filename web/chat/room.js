@@ -11,18 +11,13 @@ import { Keys } from "./keys.js";
 import { Members } from "./members.js";
 import { Reading } from "./reading.js";
 import { Search } from "./search.js";
+import { unsentTexts } from "./unsent.js";
 import { Viewport } from "./viewport.js";
 
 /** @import { Channel, ChannelInfo, Message, Pending, Scheduled } from "../../accord.js" */
 /** @typedef {{after: number, icon: import("../ui/icons.js").IconName, text: string}} Note */
 /** @typedef {{pending: Pending, error: Error, username: string, verdict: string}} Refused */
 /** @typedef {{seq: number, view: ReturnType<Channel["thread"]>, viewport: Viewport}} OpenThread */
-/**
- * @typedef {object} Unsent What the user wrote in a channel. It outlives the session.
- * @property {Map<number | undefined, string>} drafts By the root of the thread. The channel's own has no root.
- * @property {Refused[]} refused
- * @property {{text: string, key: string}} [scheduling] An attempt that may have taken effect.
- */
 
 const HISTORY = 50;
 /** Of notes, of refused messages, and of timings. */
@@ -83,10 +78,10 @@ export class Room {
    * @param {string} server
    * @param {string} id
    * @param {import("./agents.js").Agents} agents Those of the server.
-   * @param {Unsent} unsent
    * @param {(ms: number) => void} onAcknowledged
    */
-  constructor(session, server, id, agents, unsent, onAcknowledged) {
+  constructor(session, server, id, agents, onAcknowledged) {
+    const unsent = unsentTexts.of(id);
     this.agents = agents;
     this.unsent = unsent;
     this.session = session;
@@ -202,8 +197,7 @@ export class Room {
    * @param {number} [thread]
    */
   setDraft(text, thread) {
-    if (text) this.unsent.drafts.set(thread, text);
-    else this.unsent.drafts.delete(thread);
+    unsentTexts.setDraft(this.channel.id, thread, text);
   }
 
   /** @param {Message} message */
@@ -450,7 +444,7 @@ export class Room {
     for (const [seq, { text }] of this.edits) {
       if (seq >= oldest) continue;
       this.edits.delete(seq);
-      this.unsent.drafts.set(undefined, [this.draft(), text].filter(Boolean).join("\n"));
+      this.setDraft([this.draft(), text].filter(Boolean).join("\n"));
     }
     for (const [thread, { seq }] of this.#replyTargets) if (seq < oldest) this.#replyTargets.delete(thread);
     this.notes = this.notes.filter(({ after }) => after >= oldest - 1);

@@ -37,7 +37,7 @@ export function chatView(app, room) {
     if (log.scrollTop < AHEAD_PX && mayLoad) room.loadOlder();
     room.reading.advance();
   };
-  const skip = html`<button class="skip" @click=${() => focusComposer()}>Skip to writing</button>`;
+  const skip = html`<button class="skip" @click=${() => focusComposer()}>Skip to writing <kbd aria-hidden="true">Ctrl+/</kbd></button>`;
   const [older, newer] = excerptButtons(room);
   // The log is no live region: it would read out each page of history. The session announces new messages.
   return html`

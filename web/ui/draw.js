@@ -59,15 +59,6 @@ export function typed(event) {
 }
 
 /**
- * Whether the key submits a text. Shift+Enter breaks the line instead.
- * @param {KeyboardEvent} event
- */
-export function isEnter(event) {
-  // An input method confirms a word with Enter; Safari reports that only by the key code 229.
-  return event.key === "Enter" && !event.shiftKey && !event.isComposing && event.keyCode !== 229;
-}
-
-/**
  * A listener for `submit` that stays on the page.
  * @param {(fields: FormData) => unknown} action
  */

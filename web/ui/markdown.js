@@ -182,7 +182,9 @@ function leaf(token, parent) {
  */
 function link(url, parent) {
   if (!SAFE_URL.test(url) || parent.closest("a")) return document.createElement("span");
-  const attributes = { href: url, title: url, target: "_blank", rel: "noopener noreferrer" };
+  // A new tab would not be signed in.
+  const target = url.startsWith(`${location.origin}/#/`) ? "_self" : "_blank";
+  const attributes = { href: url, title: url, target, rel: "noopener noreferrer" };
   return Object.assign(document.createElement("a"), attributes);
 }
 

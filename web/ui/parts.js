@@ -106,6 +106,17 @@ export function isTouch() {
   return matchMedia("(pointer: coarse)").matches;
 }
 
+/**
+ * Whether the key submits a text. Shift+Enter breaks the line instead. A touch keyboard has no Shift+Enter, so there
+ * Enter breaks the line, and an attached keyboard submits with Ctrl+Enter or Cmd+Enter.
+ * @param {KeyboardEvent} event
+ */
+export function isSubmitKey(event) {
+  // An input method confirms a word with Enter; Safari reports that only by the key code 229.
+  if (event.key !== "Enter" || event.isComposing || event.keyCode === 229) return false;
+  return isTouch() ? event.ctrlKey || event.metaKey : !event.shiftKey;
+}
+
 export function focusMain() {
   document.getElementById("sidebar")?.togglePopover(false);
   document.querySelector("main")?.focus();

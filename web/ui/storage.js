@@ -1,6 +1,6 @@
 // What a tab remembers over reloads. It is kept by tab, so two windows can be two users.
 
-/** @typedef {"name" | "token" | "left"} Key */
+/** @typedef {"name" | "token" | "left" | "drafts" | "author"} Key */
 
 /** @type {Map<Key, string>} */
 const memory = new Map();
@@ -25,7 +25,12 @@ export function recall(key) {
  */
 export function remember(key, value) {
   memory.set(key, value);
-  storage?.setItem(`accord.page.${key}`, value);
+  try {
+    storage?.setItem(`accord.page.${key}`, value);
+  } catch {
+    // The storage is full. A reload must not bring the previous value back.
+    storage?.removeItem(`accord.page.${key}`);
+  }
 }
 
 /** @param {string} nonce Of a message that the client has saved, and would send when its author returns. */

@@ -8,14 +8,16 @@ import { PATIENCE_MS } from "../../../clients/js/test/support/until.js";
 
 export const DESKTOP = { width: 1280, height: 780 };
 export const PHONE = { width: 360, height: 740 };
+export const TOUCH_PHONE = { viewport: PHONE, isMobile: true, hasTouch: true };
 
 /** Runs a test in a browser profile of its own, which fails on an uncaught error or a violation of the CSP. */
-export async function browse(browser, url, body) {
+export async function browse(browser, url, body, device = {}) {
   const context = await browser.newContext({
     viewport: DESKTOP,
     locale: "en-GB",
     timezoneId: "Europe/Berlin",
     reducedMotion: "reduce",
+    ...device,
   });
   const errors = [];
   context.setDefaultTimeout(PATIENCE_MS);
