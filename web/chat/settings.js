@@ -1,5 +1,6 @@
 // The settings dialog of a channel or a server: name, topic, retention, quota, and deletion.
 
+import { openSubscriptionsDialog } from "../cluster/subscriptions.js";
 import { html, nothing, typed } from "../ui/draw.js";
 import { counted } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
@@ -19,6 +20,7 @@ import { describe, toFields, toPolicy, UNITS_MS } from "./retention.js";
  * @property {{name: string, topic?: string, retention?: Policy, quota?: Quota}} current
  * @property {Policy} [inherited]
  * @property {Promise<Usage>} [usage]
+ * @property {unknown} [tools] Shown once the usage has loaded, which proves that the user is a manager.
  * @property {(changes: Changes, signal: AbortSignal) => Promise<unknown>} update
  * @property {(policy: Policy | null, signal: AbortSignal) => Promise<{messages_removed: number}>} preview
  * @property {(signal: AbortSignal) => Promise<unknown>} remove
@@ -51,6 +53,8 @@ export function openServerSettings(app, current) {
     kind: "server",
     current,
     usage: client.getUsage(current.id),
+    tools: html`
+      <p><button type="button" class="small" @click=${() => openSubscriptionsDialog(client, current)}>Subscriptions…</button></p>`,
     update: (changes, signal) => client.updateServer(current.id, changes, { signal }),
     preview: (policy, signal) => client.previewRetention(current.id, undefined, policy, { signal }),
     remove: (signal) => client.deleteServer(current.id, { signal }),
@@ -76,7 +80,11 @@ function openSettings(app, subject) {
   const form = {
     title: kind === "channel" ? "Channel settings" : "Server settings",
     verb: "Save",
-    body: () => [fieldsView(subject, fields, initial), kind === "server" ? quotaView(quota, usage) : nothing],
+    body: () => [
+      fieldsView(subject, fields, initial),
+      kind === "server" ? quotaView(quota, usage) : nothing,
+      usage && subject.tools,
+    ],
     aside: html`<button type="button" class="quiet aside bad" @click=${remove}>Delete ${kind}…</button>`,
   };
   const dialog = formDialog(form, async (_, signal) => {

@@ -8,6 +8,7 @@ import { mapView } from "./map.js";
 import { hasMajority, voters } from "./monitor.js";
 import { movesView } from "./moves.js";
 import { nodeCard } from "./nodes.js";
+import { openSubscriptionsDialog } from "./subscriptions.js";
 
 /** @import { App } from "../app.js" */
 /** @import { Monitor, Report } from "./monitor.js" */
@@ -55,15 +56,13 @@ function health({ monitor, session, traffic }, overview) {
   const { nodes, replication, directory } = overview;
   const up = nodes.filter((node) => node.up).length;
   const hasLeader = nodes.some((node) => node.up && node.id === directory.leader) && hasMajority(nodes);
-  const buttons = html`
-    <div class="row wrap">
-      <button class="small" @click=${() => session.attempt(() => traffic.toggle())}>
-        ${traffic.isRunning ? "Stop" : "Send"} sample traffic
-      </button>
-      <button class="small" aria-disabled=${monitor.isAdding} @click=${() => session.attempt(() => monitor.add())}>
-        Add node
-      </button>
-    </div>`;
+  const devButtons = html`
+    <button class="small" @click=${() => session.attempt(() => traffic.toggle())}>
+      ${traffic.isRunning ? "Stop" : "Send"} sample traffic
+    </button>
+    <button class="small" aria-disabled=${monitor.isAdding} @click=${() => session.attempt(() => monitor.add())}>
+      Add node
+    </button>`;
   return html`
     <div class="health">
       <div class="stack">
@@ -74,7 +73,10 @@ function health({ monitor, session, traffic }, overview) {
         </p>
         ${lastBackup(overview)}
         ${lastScrub(overview)}
-        ${session.site.settings.dev ? buttons : nothing}
+        <div class="row wrap">
+          ${session.site.settings.dev ? devButtons : nothing}
+          <button class="small" @click=${() => openSubscriptionsDialog(session.client)}>Subscriptions</button>
+        </div>
       </div>
       ${mapView(monitor)}
     </div>`;

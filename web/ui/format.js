@@ -5,6 +5,12 @@ const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "full" });
 const MINUTE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 const MOMENT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+/** @type {[string, number][]} */
+const AGE_UNITS = [
+  ["d", 86_400_000],
+  ["h", 3_600_000],
+  ["min", 60_000],
+];
 const NOT_FINALIZED =
   "This is not available until the cluster's upgrade is finalized. An operator can do that with POST /api/cluster/upgrade.";
 
@@ -39,6 +45,15 @@ export function bytes(count) {
 /** @param {number} ms */
 export function duration(ms) {
   return ms < 1000 ? `${number(ms)}\u00a0ms` : `${number(ms / 1000)}\u00a0s`;
+}
+
+/**
+ * Rounds down to the largest unit that fits.
+ * @param {number} ms
+ */
+export function age(ms) {
+  const [unit, size] = AGE_UNITS.find(([, size]) => ms >= size) ?? ["s", 1000];
+  return `${Math.floor(ms / size)}\u00a0${unit}`;
 }
 
 /**
