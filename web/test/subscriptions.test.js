@@ -1,23 +1,27 @@
 // The durable subscriptions of a server and of the cluster.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { after, before, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
-import { freePort, startCluster } from "../../clients/js/test/support/cluster.js";
+import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { WEB_SECTION } from "./support/dev.js";
 import { browse, click, follow, inspect, see, signIn } from "./support/page.js";
 
 let browser;
 let cluster;
+const indexer = createServer((_, response) => response.writeHead(503, { Connection: "close" }).end());
 before(async () => {
   browser = await launchBrowser();
-  process.env.INDEXER_SECRET = "a secret of the endpoint that nobody serves";
-  const url = `http://127.0.0.1:${await freePort()}/`;
+  process.env.INDEXER_SECRET = "a secret of the endpoint that always fails";
+  await once(indexer.listen(0, "127.0.0.1"), "listening");
+  const url = `http://127.0.0.1:${indexer.address().port}/`;
   const endpoint = `[[endpoint]]\nname = 'indexer'\nurl = '${url}'\nsecret_env = 'INDEXER_SECRET'\n`;
   cluster = await startCluster({ size: 1, tokens: true, config: endpoint + WEB_SECTION });
 });
-after(() => Promise.all([browser?.close(), cluster?.stop()]));
+after(() => Promise.all([browser?.close(), cluster?.stop(), indexer.close()]));
 
 const dialog = (page, name) => page.getByRole("dialog", { name, exact: true });
 
@@ -80,7 +84,7 @@ test("the cluster view shows why a push fails", async () => {
     await form.getByLabel("Endpoint").fill("indexer");
     await click(form, "Add");
     await see(list, "Pushed to indexer");
-    await see(list, "Push fails");
+    await see(list, /Push fails: .*503/);
     await inspect(page, "subscriptions");
   });
 });
