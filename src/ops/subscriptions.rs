@@ -126,8 +126,7 @@ pub async fn define(
     named: &Named,
     definition: Definition,
 ) -> Result<Subscription, Problem> {
-    push::check_name(&named.name)
-        .map_err(|reason| Problem::bad_request(format!("A subscription's name {reason}.")))?;
+    check_name(named)?;
     let server = server_of(named.scope);
     let (has_history, selection) = definition.parse(app, server)?;
     check_rights(app, caller, named.scope, &selection).await?;
@@ -139,6 +138,7 @@ pub async fn define(
 
 /// Deletes a subscription. Deleting an unknown one succeeds.
 pub async fn delete(app: &App, named: &Named) -> Result<(), Problem> {
+    check_name(named)?;
     let all = list(app, named.scope).await?;
     if all.iter().any(|it| it.name == named.name) {
         let deleted = app
@@ -239,6 +239,11 @@ pub async fn give_back(
         .return_batches(&subscription, &receipts, delay_ms, None))
     .await;
     Ok(())
+}
+
+fn check_name(named: &Named) -> Result<(), Problem> {
+    push::check_name(&named.name)
+        .map_err(|reason| Problem::bad_request(format!("A subscription's name {reason}.")))
 }
 
 async fn require_level(app: &App) -> Result<(), Problem> {

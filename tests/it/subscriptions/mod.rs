@@ -323,6 +323,38 @@ fn a_stalled_subscription_gets_a_gap_and_a_new_one_starts_afresh() {
 }
 
 #[test]
+fn a_backfill_has_one_snapshot_of_the_state() {
+    run(180, async {
+        let cluster = own_cluster(1).await;
+        let room = room(&cluster.api(1)).await;
+        room.post(&["1", "2", "3"]).await;
+        // The channel forgets the oldest of this many deletions.
+        for round in 0..17 {
+            let keys = Vec::from_iter((0..128).map(|key| format!("{round}-{key}")));
+            let set: BTreeMap<_, _> = keys.iter().map(|key| (key, 1)).collect();
+            for body in [
+                json!({ "username": "ann", "set": set }),
+                json!({ "username": "ann", "delete": keys }),
+            ] {
+                room.send("POST", "/state", body).await;
+            }
+        }
+        let path = in_server(&room.channel, "w");
+        let worker = Worker::create(&room.api, &path, json!({ "from": "start" })).await;
+        let mut snapshots = 0;
+        while worker.ok("GET", "", Value::Null).await["channels_behind"] != 0 || snapshots == 0 {
+            let batches = worker.try_pull(json!({ "events_max": 1 })).await;
+            let events = batches
+                .iter()
+                .flat_map(|it| it["events"].as_array().unwrap());
+            snapshots += events.filter(|it| it["snapshot"] == true).count();
+            worker.ack(&batches).await;
+        }
+        assert_eq!(snapshots, 1);
+    });
+}
+
+#[test]
 fn bad_requests_name_their_cause_and_change_nothing() {
     run(120, async {
         let cluster = own_cluster(1).await;
@@ -366,9 +398,9 @@ fn bad_requests_name_their_cause_and_change_nothing() {
                 .refused(("POST", action), json!({}), 400, "receipts")
                 .await;
         }
-        worker
-            .refused(("PUT", "X"), json!({}), 400, "lower-case")
-            .await;
+        for method in ["PUT", "DELETE"] {
+            (worker.refused((method, "X"), Value::Null, 400, "lower-case")).await;
+        }
         (worker.refused(("PUT", "?from=start"), json!({}), 400, "body")).await;
         // A client can send back what it has read.
         worker.ok("PUT", "", before.clone()).await;

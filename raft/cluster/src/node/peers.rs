@@ -105,6 +105,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(agenda::cancel::CancelJobs, agenda::cancel::serve)
         .task(subscriptions::take::TakeBatches, subscriptions::take::serve)
         .inline(subscriptions::take::ReturnBatches, subscriptions::take::serve_return)
+        .inline(subscriptions::take::IsLeased, subscriptions::take::serve_is_leased)
         .task(subscriptions::lag::ReadLag, subscriptions::lag::serve)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::channel::CLOCK_ERROR_MS;
 use accord_machine::directory;
 use accord_machine::directory::AcknowledgeDeletion;
 use accord_machine::directory::Subscribe;
@@ -33,6 +34,7 @@ use crate::api::storage_error;
 use crate::controllers::subscriptions::eras;
 use crate::controllers::subscriptions::lag;
 use crate::controllers::subscriptions::take;
+use crate::controllers::subscriptions::take::IsLeased;
 use crate::controllers::subscriptions::take::ReturnBatches;
 use crate::controllers::subscriptions::take::Returned;
 use crate::controllers::subscriptions::take::TakeBatches;
@@ -180,7 +182,7 @@ impl Node {
         receipt: Receipt,
     ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
         let (groups, id) = (self.groups(), GroupId(receipt.group));
-        let is_expired = self.now_ms() > receipt.expires_ms;
+        let is_expired = self.has_expired(subscription, receipt).await;
         let Some(cursor) = receipt.cursor else {
             let operation = AcknowledgeDeletion {
                 server: subscription.server,
@@ -200,6 +202,8 @@ impl Node {
         }
         let operation = take::acknowledgement(subscription, cursor, receipt.lease, is_expired);
         let result = match find().map_err(|_| WriteError::NoLeader)? {
+            // Only a repeat can succeed, so it yields to other writes.
+            Some(channel) if is_expired => self.submit(&Arc::new(channel), &operation).await,
             Some(channel) => self.execute(&Arc::new(channel), &operation).await,
             None => Err(WriteError::Deleted.into()),
         };
@@ -268,6 +272,21 @@ impl Node {
     /// Waits until a majority of the nodes is available, and the cluster is not paused after a restore.
     pub async fn wait_until_resumed(&self) {
         self.groups().wait_until_resumed().await;
+    }
+
+    /// The deadline is by the clock of the receipt's node, so that node decides if this one's clock may be ahead.
+    async fn has_expired(&self, subscription: &Subscription, receipt: Receipt) -> bool {
+        let late_ms = self.now_ms().saturating_sub(receipt.expires_ms);
+        match self.ctx().peer(receipt.node) {
+            Some(peer) if (1..=CLOCK_ERROR_MS).contains(&late_ms) => {
+                let lease = (subscription.id, receipt.group, receipt.lease);
+                !matches!(
+                    IsLeased::call(&peer, &lease, ROUND_TRIP_MAX).await,
+                    Ok(true)
+                )
+            }
+            _ => late_ms > 0,
+        }
     }
 
     async fn publish_subscriptions(&self) -> Result<(), WriteError> {

@@ -118,8 +118,15 @@ pub(super) fn closed(
             finding.stays_marked = !finding.own.is_empty();
             Some(leader)
         }
-        Some(Err(error)) if !ctx.store.is_damaged(id) => return Err(error),
-        // The other replicas deliver until this one is complete.
+        // Pulls read it again, so that it holds up no other channel.
+        Some(Err(error)) if !ctx.store.is_damaged(id) => {
+            tracing::warn!(group = id.0, %error, "a channel could not be compared with the subscriptions");
+            let covering = subscriptions.covering(place);
+            finding.own = covering.map(|it| (it.id, ctx.clocks.now_ms())).collect();
+            finding.stays_marked = true;
+            None
+        }
+        // The other replicas deliver. If this one is damaged, they begin when its node restarts for the repair.
         Some(Err(_)) | None => {
             finding.stays_marked = true;
             None

@@ -52,12 +52,16 @@ const DELETED_MAX: usize = 1_024;
 const CLOSING_DELAY: Duration = Duration::from_millis(500);
 /// The interval at which the marked groups are examined without a cause. It covers a leader that loses a replica quietly.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The interval at which a peer is noticed that is up, but has lost its disk or its free space.
+const AVAILABILITY_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for a leader's log positions. Without them, this node queues the channels too.
 const POSITIONS_DEADLINE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Sweep {
     directory: Watched,
     alive_changes: watch::Receiver<u64>,
+    /// The nodes that could deliver at the last step.
+    available: Vec<NodeId>,
     /// The revision of the loaded subscriptions, or `None` before the first step.
     revision: Option<u64>,
     /// The progress once `scans` is empty, and the one in the store. `None` while there are no subscriptions.
@@ -102,6 +106,7 @@ impl Sweep {
         Sweep {
             directory: directory.of(|it| it.subscriptions).await,
             alive_changes,
+            available: Vec::new(),
             revision: None,
             progress: None,
             stored: None,
@@ -173,7 +178,7 @@ impl Sweep {
         [revision, deletions, acknowledged, _]: Version,
     ) -> Result<(), ReadError> {
         let backlog = &self.directory.groups.backlog;
-        let is_leader = backlog.leads_directory() && self.progress.is_some();
+        let is_leader = backlog.leads(DIRECTORY) && self.progress.is_some();
         let state = (is_leader, [revision, deletions, acknowledged]);
         if self.listed_at != Some(state) {
             let replica = Arc::clone(&self.directory.replica);
@@ -271,6 +276,11 @@ impl Controller for Sweep {
         let [.., next_group] = version;
         self.load_subscriptions(version).map_err(storage_error)?;
         self.list_deleted(version).await?;
+        let mut available = groups.ctx.nodes();
+        available.retain(|node| groups.ctx.is_available(*node));
+        if available != self.available {
+            (self.available, self.next_recheck) = (available, None);
+        }
         if self.next_recheck.is_none() {
             groups.backlog.set_complete_for(None);
         }
@@ -288,10 +298,10 @@ impl Controller for Sweep {
         let is_rechecking = !self.to_recheck.is_empty() || self.next_recheck.is_none();
         let is_complete = self.scans.is_empty() && !is_rechecking && !has_created;
         (groups.backlog).set_complete_for(is_complete.then_some(version));
-        let recheck = self.next_recheck.filter(|_| self.progress.is_some());
-        Ok(match self.closed.as_ref().map(|(at, _)| *at).or(recheck) {
+        Ok(match &self.closed {
             _ if has_page || !is_complete => Next::Now,
-            Some(at) => Next::At(at),
+            Some((at, _)) => Next::At(*at),
+            None if self.progress.is_some() => Next::Beat(AVAILABILITY_INTERVAL),
             None => Next::Event,
         })
     }

@@ -12,6 +12,7 @@ use accord_machine::Pos;
 use accord_machine::ToCommand as _;
 use accord_machine::channel;
 use accord_machine::channel::Acknowledge;
+use accord_machine::channel::History;
 use accord_machine::channel::Included;
 use accord_machine::channel::Unread;
 use accord_machine::directory::SUBSCRIPTIONS_LEVEL;
@@ -89,6 +90,16 @@ impl Request for ReturnBatches {
     type Response = Empty;
 }
 
+/// Asks whether a lease of the receiver still runs. It names a subscription, a group and the lease.
+pub(crate) struct IsLeased;
+
+impl Request for IsLeased {
+    const KIND: u8 = 57;
+    const LEVEL: u32 = SUBSCRIPTIONS_LEVEL;
+    type Body = Bincode<(SubscriptionId, u64, u32), 64>;
+    type Response = Bincode<bool, 8>;
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Returned {
     pub(crate) subscription: SubscriptionId,
@@ -128,6 +139,14 @@ pub(crate) fn serve_return(groups: &Arc<Groups>, _: NodeId, it: Returned) -> Res
     Ok(())
 }
 
+pub(crate) fn serve_is_leased(
+    groups: &Arc<Groups>,
+    _: NodeId,
+    (subscription, group, lease): (SubscriptionId, u64, u32),
+) -> Result<bool, Rejection> {
+    Ok((groups.backlog).is_leased(&subscription, GroupId(group), lease))
+}
+
 /// Takes as many channels as their events fill the pull, and leaves the others to other workers.
 pub(crate) fn pick(groups: &Groups, subscription: &Subscription, pull: Pull) -> Picked {
     let (mut picked, mut room) = (Vec::new(), pull.events_max);
@@ -146,6 +165,10 @@ pub(crate) fn pick(groups: &Groups, subscription: &Subscription, pull: Pull) -> 
             }
             Err(_) => continue,
         };
+        if ticket.turn.is_probe {
+            probe(groups, ticket);
+            continue;
+        }
         let is_alone = ticket.turn.failures > 0;
         room -= events;
         picked.push((ticket, events));
@@ -156,6 +179,20 @@ pub(crate) fn pick(groups: &Groups, subscription: &Subscription, pull: Pull) -> 
     let extra = room / picked.len().max(1);
     picked.iter_mut().for_each(|(_, events)| *events += extra);
     Picked(picked)
+}
+
+/// Waits in the background until a channel can be read, so that no worker has to.
+fn probe(groups: &Groups, ticket: Ticket) {
+    let group = match ticket.turn.is_deleted {
+        true => groups.directory(),
+        false => groups.get(ticket.turn.group),
+    };
+    tokio::spawn(async move {
+        let probed = timeout_at(Instant::now() + WAIT_MAX, led_replica(&group));
+        if matches!(probed.await, Ok(Ok(_) | Err(ReadError::NotFound))) {
+            ticket.end(TurnEnd::ProbePassed);
+        }
+    });
 }
 
 /// Reads the picked channels, and leases the batches of those that respond in time.
@@ -270,7 +307,9 @@ async fn led_replica(group: &GroupHandle) -> Result<Option<Arc<Replica>>, ReadEr
     }
     // Waiting for a channel without a majority would delay the worker's other channels.
     let voters = group.replicas().unwrap_or_default();
-    let up = voters.iter().filter(|node| group.ctx.is_up(**node));
+    let up = voters
+        .iter()
+        .filter(|node| group.ctx.takes_part(group.id, **node));
     if up.count() < accord_consensus::quorum(voters.len()) {
         return Err(ReadError::NoLeader);
     }
@@ -289,9 +328,15 @@ async fn read(
     (events_max, bytes_max): (usize, usize),
 ) -> Result<Option<Read>, ReadError> {
     let group = groups.get(id);
-    let Some(replica) = led_replica(&group).await? else {
-        return Ok(None);
+    let replica = match led_replica(&group).await? {
+        Some(replica) => replica,
+        // A replica that has moved here leads before the directory lists it.
+        None if groups.backlog.leads(id) => return Err(ReadError::Recovering),
+        None => return Ok(None),
     };
+    if is_outdated(groups, subscription)? {
+        return Err(ReadError::Recovering);
+    }
     let found = compare::find(&groups.ctx, id).map_err(storage_error)?;
     let (channel, place) = found.ok_or(ReadError::NotFound)?;
     let (rows, eras) = (&replica.rows, compare::eras(groups, id));
@@ -324,14 +369,8 @@ async fn read(
     };
     let mut memory = groups.reads.responses.permit(group.share());
     if replay.limit > 0 && unread.after < head.pos() {
-        let query = match subscription.wants(EventType::State) {
-            true => Query::Replay(replay),
-            false => Query::ReplayAfterSnapshot {
-                replay,
-                state_at: head.pos(),
-            },
-        };
-        let page = read_page(groups, &replica, &query, &mut memory).await;
+        let has_state = subscription.wants(EventType::State);
+        let page = replay_page(groups, &replica, (replay, has_state), &mut memory).await;
         let page = page.map_err(|error| groups.explain(id, error))?;
         batch.trimmed_below = Some(page.extent.oldest).filter(|it| has_gap(*it));
         batch.events = page.into_replayed(unread.after);
@@ -350,6 +389,33 @@ async fn read(
             .map(|it| it.max(subscription.created_ms)),
         _memory: Some(memory),
     }))
+}
+
+/// Whether the local directory has deleted or changed the subscription. The old selection would skip or reveal events.
+fn is_outdated(groups: &Groups, subscription: &Subscription) -> Result<bool, ReadError> {
+    let all = subscriptions::list(&groups.ctx.directory_rows(), subscription.server);
+    let is_current =
+        |it: &Subscription| it.id == subscription.id && it.revision <= subscription.revision;
+    Ok(!all.map_err(storage_error)?.iter().any(is_current))
+}
+
+/// Reads a page. Of all pages that need a snapshot of the state, only the last has it.
+async fn replay_page(
+    groups: &Groups,
+    replica: &Arc<Replica>,
+    (replay, has_state): (Replay, bool),
+    memory: &mut Permit,
+) -> Result<Messages, ReadError> {
+    let history = || History::new(&replica.rows).map_err(storage_error);
+    if !has_state || history()?.needs_snapshot(replay.after) {
+        let state_at = history()?.head().pos();
+        let query = Query::ReplayAfterSnapshot { replay, state_at };
+        let page = read_page(groups, replica, &query, memory).await?;
+        if !has_state || history()?.needs_snapshot(page.next.unwrap_or(state_at)) {
+            return Ok(page);
+        }
+    }
+    read_page(groups, replica, &Query::Replay(replay), memory).await
 }
 
 async fn read_page(

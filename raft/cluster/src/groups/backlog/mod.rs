@@ -205,6 +205,10 @@ impl Backlog {
         }
     }
 
+    pub(crate) fn is_leased(&self, id: &SubscriptionId, group: GroupId, lease: u32) -> bool {
+        (lock(&self.state).queues.get(id)).is_some_and(|it| it.is_leased(group, lease))
+    }
+
     /// Ends the delays and leases that are due. Returns the time at which the next may be.
     pub(crate) fn expire(&self, now: Instant) -> Option<Instant> {
         let state = &mut *lock(&self.state);

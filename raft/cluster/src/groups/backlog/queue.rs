@@ -22,6 +22,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// The bounds of the delay before a channel that could not be read is tried again.
 const STALL_MIN: Duration = Duration::from_millis(25);
 const STALL_MAX: Duration = Duration::from_secs(3);
+/// The number of stalls from which a channel must pass a probe before each turn, so that no worker waits for it.
+const PROBED_STALLS: u32 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -50,6 +52,8 @@ pub(crate) struct Turn {
     pub(crate) failures: u32,
     /// The number of consecutive turns in which it could not be read.
     pub(crate) stalls: u32,
+    /// Whether this turn only checks that the channel can be read again.
+    pub(crate) is_probe: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +66,7 @@ pub(crate) enum TurnEnd {
     /// This node has nothing to deliver.
     Empty,
     Stalled,
+    ProbePassed,
     /// The response had no room for the batch.
     Unused,
 }
@@ -94,6 +99,7 @@ struct Entry {
     is_deleted: bool,
     /// Whether its last turn was for its deletion.
     has_sent_deletion: bool,
+    has_passed_probe: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +162,7 @@ impl Queue {
                     has_news: false,
                     is_deleted,
                     has_sent_deletion: false,
+                    has_passed_probe: false,
                 };
                 self.entries.insert(group, entry);
                 self.make_ready(group, false);
@@ -197,6 +204,7 @@ impl Queue {
             is_deleted: entry.is_deleted,
             failures: entry.failures,
             stalls: entry.stalls,
+            is_probe: entry.stalls >= PROBED_STALLS && !entry.has_passed_probe,
         };
         self.last_server = Some(server);
         self.set_state(group, State::Reading { lease });
@@ -214,7 +222,7 @@ impl Queue {
                 until,
                 next_since_ms,
             } => {
-                entry.stalls = 0;
+                (entry.stalls, entry.has_passed_probe) = (0, false);
                 let state = State::Leased {
                     lease,
                     until,
@@ -225,9 +233,13 @@ impl Queue {
             TurnEnd::Empty if entry.has_news => self.make_ready(group, false),
             TurnEnd::Empty => self.remove(group),
             TurnEnd::Stalled => {
-                entry.stalls = entry.stalls.saturating_add(1);
+                (entry.stalls, entry.has_passed_probe) = (entry.stalls.saturating_add(1), false);
                 let until = now + backoff(STALL_MIN, STALL_MAX, turn.stalls);
                 self.set_state(group, State::Delayed { until });
+            }
+            TurnEnd::ProbePassed => {
+                entry.has_passed_probe = true;
+                self.make_ready(group, true);
             }
             TurnEnd::Unused => self.make_ready(group, true),
         }
@@ -312,14 +324,14 @@ impl Queue {
         !self.overflow.is_empty() && self.entries.len() < ENTRIES_MAX - ENTRIES_MAX / 16
     }
 
-    pub(super) fn has_overflowed(&self, group: GroupId) -> bool {
-        self.overflow.contains(group)
-    }
-
     pub(super) fn remove_overflow(&mut self, group: GroupId) {
         if self.overflow.remove(group) && self.overflow.is_empty() {
             self.overflow_since_ms = None;
         }
+    }
+
+    pub(super) fn is_leased(&self, group: GroupId, lease: u32) -> bool {
+        (self.entries.get(&group)).is_some_and(|it| it.state.lease() == Some(lease))
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -502,6 +514,22 @@ mod tests {
         served.sort_unstable();
         assert!(served.into_iter().eq(1..=count));
         assert_eq!((queue.len(), queue.since_ms()), (0, None));
+    }
+
+    #[test]
+    fn a_channel_that_keeps_stalling_is_read_only_after_a_probe() {
+        use TurnEnd::{ProbePassed, Stalled};
+        let (mut queue, mut now) = (Queue::default(), Instant::now());
+        queue.add(behind(1, 1, Kind::Awake));
+        let probes = [Stalled, Stalled, Stalled, ProbePassed, Stalled, ProbePassed].map(|end| {
+            let turn = queue.begin_turn(1, true).unwrap();
+            queue.end_turn(turn, end, now);
+            now += STALL_MAX;
+            queue.expire(now);
+            turn.is_probe
+        });
+        assert_eq!(probes, [false, false, true, true, false, true]);
+        assert!(!lease(&mut queue, 2, now).unwrap().is_probe);
     }
 
     #[test]

@@ -68,9 +68,9 @@ impl Backlog {
         }
     }
 
-    pub(crate) fn leads_directory(&self) -> bool {
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
         let state = lock(&self.state);
-        state.open.get(&DIRECTORY).is_some_and(|it| it.is_leader)
+        state.open.get(&group).is_some_and(|it| it.is_leader)
     }
 
     /// Whether the planted bug hides the events that a new leader has inherited.

@@ -53,7 +53,7 @@ impl Backlog {
         Vec::new()
     }
 
-    /// Begins to examine these groups, and returns those that are closed. The others report by themselves.
+    /// Begins to examine these groups, and returns those that are closed. The others are checked on their leaders.
     pub(crate) fn begin_sweep(&self, groups: BTreeSet<GroupId>) -> Vec<GroupId> {
         let state = &mut *lock(&self.state);
         state.was_open = GroupSet::default();
@@ -61,20 +61,15 @@ impl Backlog {
             .into_iter()
             .partition(|it| state.open.contains_key(it));
         let open: Vec<GroupId> = open;
-        for id in &state.to_refill {
-            let Some(queue) = state.queues.get_mut(id) else {
-                continue;
-            };
-            for group in open
-                .iter()
-                .filter(|it| queue.has_overflowed(**it))
-                .collect::<Vec<_>>()
-            {
-                queue.remove_overflow(*group);
-                if state.open[group].is_leader {
-                    state.unchecked.insert(*group);
-                    self.leader_work.notify_one();
+        for group in open {
+            for id in &state.to_refill {
+                if let Some(queue) = state.queues.get_mut(id) {
+                    queue.remove_overflow(group);
                 }
+            }
+            if state.open[&group].is_leader {
+                state.unchecked.insert(group);
+                self.leader_work.notify_one();
             }
         }
         closed
