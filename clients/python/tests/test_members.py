@@ -214,6 +214,25 @@ async def test_posts_advance_the_mark_with_few_requests(user, public, monkeypatc
     assert (stored.read_seq, stored.unread) == (20, 0)
 
 
+async def test_a_post_marks_no_unread_message_as_read(user, server, monkeypatch):
+    monkeypatch.setattr("accord_client._marks.FLUSH_S_MAX", 60)
+    ada, bea = user("ada"), user("bea")
+    names = ("unread", "read here", "read elsewhere")
+    channels = [await bea.create_channel(server, it, members=[ada.name]) for it in names]
+    for channel in channels:
+        await channel.send("news")
+    unread, here, elsewhere = [await same(ada, channel) for channel in channels]
+    await unread.send("mine")
+    await here.mark_read()
+    backend = user("backend", allow=["read", "impersonate"])
+    await (await same(backend, elsewhere)).mark_read(username=ada.name)
+    for channel in (unread, here, elsewhere, elsewhere):
+        await channel.send("mine")
+    await ada.close()
+    marks = {it.name: it.read_seq for it in await backend.my_channels(username=ada.name)}
+    assert marks == {"unread": 0, "read here": 2, "read elsewhere": 3}
+
+
 async def test_display_names(user, server):
     ada, bea = user("ada", name="Ada"), user("bea", name="Bea")
     plans = await ada.create_channel(server, "plans", private=True, members=[bea.name])

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from contextlib import AsyncExitStack, asynccontextmanager, closing
+from itertools import count
 from uuid import uuid4
 
 import pytest
@@ -158,13 +159,15 @@ async def test_a_node_that_ends_a_subscription_with_503_is_left():
         None,
     ],
 )
-async def test_a_mark_that_is_refused_or_unanswered_fails_no_send(refusal, monkeypatch):
+@pytest.mark.parametrize(("first_seq", "method"), [(1, "PUT"), (7, "GET")])
+async def test_a_refused_or_unanswered_mark_fails_no_send(refusal, first_seq, method, monkeypatch):
     monkeypatch.setattr("accord_client._marks._INTERVAL_S", 0)
     marked = asyncio.Event()
+    seqs = count(first_seq)
 
     def answer(request):
         if request.startswith("POST"):
-            return 201, MESSAGE
+            return 201, MESSAGE | {"seq": next(seqs)}
         marked.set()
         return refusal
 
@@ -173,7 +176,7 @@ async def test_a_mark_that_is_refused_or_unanswered_fails_no_send(refusal, monke
         for _ in range(5):
             await channel.send("hello")
             await marked.wait()
-    assert sum(request.startswith("PUT") for request in requests) == 1
+    assert [it[:3] for it in requests if not it.startswith("POST")] == [method]
 
 
 async def test_an_old_node_is_not_asked_to_create_a_private_channel():

@@ -416,7 +416,9 @@ class AsyncChannel:
         if seq is None:
             history = History(self._http, self.server_id, self.id, self._author(username))
             seq = head_of(await history.read(limit=1))
-        await self._http.write("PUT", self._mark_path(username), {"seq": seq})
+        await self._http.write("PUT", self._user.path(f"{self._path}/read", username), {"seq": seq})
+        if username in (None, self._user.username):
+            self._core.registry.current().marks.marked(self._path, seq)
 
     @property
     def _http(self) -> Http:
@@ -448,13 +450,10 @@ class AsyncChannel:
         path = f"{self._path}/{kind}/{path_segment('a user name', username)}"
         await self._http.write(method, self._user.path(path))
 
-    def _mark_path(self, username: str | None) -> str:
-        return self._user.path(f"{self._path}/read", username)
-
     def _mark_posted(self, message: Message, username: str | None) -> None:
         # A bridge or an importer posts for users who have not read the channel.
         if username in (None, self._user.username):
-            self._core.registry.current().marks.advance(self._mark_path(None), message.seq)
+            self._core.registry.current().marks.posted(self._path, message.seq)
 
     def _author(self, username: str | None) -> str | None:
         return self._user.username if username is None else username

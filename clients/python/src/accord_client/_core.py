@@ -53,7 +53,7 @@ class Connections:
         self.http = http
         self.sockets = Sockets(http, username)
         self.user = User(http, username)
-        self.marks = Marks(http)
+        self.marks = Marks(http, self.user)
         self.is_closed = False
         self._outboxes = weakref.WeakKeyDictionary[object, Outbox]()
         self._closing: asyncio.Task[None] | None = None
