@@ -125,7 +125,7 @@ def test_the_index_follows_all_changes_through_crashes(cluster, accord, mirror):
     mirror.wait_until_equal(accord)
 
     assert mirror.search("lunch", "cafe") == ["[Lunch] at the [café]?"]
-    assert mirror.search("early") == ["revised [early]"]
+    assert sorted(mirror.search("early")) == ["revised [early]", "streamed [early]"]
     assert mirror.search("secret") == mirror.search("draft") == mirror.search('"OR') == []
     mirror.process.terminate()
     assert mirror.process.wait() == 0

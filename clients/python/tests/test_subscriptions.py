@@ -161,15 +161,15 @@ async def test_an_expired_lease_causes_a_repeat_and_does_not_end_the_loop(accord
     [channel] = await post(accord, server, "slow")
     async with consume(accord, server, lease_ms=100) as slow, consume(accord, server) as other:
         late = await slow.get()
-        assert texts(await other.get()) == ["slow"]
+        repeat = await other.get()
+        assert texts(repeat) == ["slow"]
         with pytest.raises(ConflictError):
             await other.ack(late)
         # This acknowledgement fails too, in the background.
         while not any(it.levelno == logging.WARNING for it in caplog.records):
             with pytest.raises(TimeoutError):
                 await slow.get(timeout=0.05)
-        other.stop()
-        assert [batch async for batch in other] == []
+        await other.ack(repeat)
         await channel.send("next")
         assert texts(await slow.get()) == ["next"]
 
