@@ -16,7 +16,7 @@ type Accord struct{ binary string }
 
 func (Accord) Name() string { return "Accord" }
 
-func (Accord) Supports(Case) bool { return true }
+func (Accord) Supports(c Case) bool { return !c.IsQueue() }
 
 func (a Accord) Measure(c Case, dir string, measured time.Duration) (Result, error) {
 	if c.IsFanOut() {

@@ -1,12 +1,14 @@
 package main
 
 import (
+	"bytes"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -21,6 +23,15 @@ func clusterConfig(dir string, clients, peers [nodes]string) string {
 	}
 	return text
 }
+
+// serveArguments writes node i's configuration, with further sections, to its directory.
+func serveArguments(i int, dir string, clients, peers [nodes]string, sections string) ([]string, error) {
+	text := clusterConfig(filepath.Dir(dir), clients, peers) + sections
+	config := filepath.Join(dir, "cluster.toml")
+	return []string{"serve", "--config", config, "--node", strconv.Itoa(i + 1)}, os.WriteFile(config, []byte(text), 0o644)
+}
+
+func isAccordAck(response []byte) bool { return bytes.HasPrefix(response, []byte(`{"type":"ack"`)) }
 
 // accordChannel is one channel of a running cluster, reached through the REST API.
 type accordChannel struct {
@@ -74,7 +85,11 @@ func (a *accordChannel) request(node int, method, path, body string, result any)
 	}
 	request.Header.Set("Content-Type", "application/json")
 	transport := &http.Transport{TLSClientConfig: a.trust, DisableKeepAlives: true}
-	response, err := (&http.Client{Transport: transport, Timeout: writeWithin}).Do(request)
+	return exchange(&http.Client{Transport: transport, Timeout: writeWithin}, request, result)
+}
+
+func exchange(client *http.Client, request *http.Request, result any) error {
+	response, err := client.Do(request)
 	if err != nil {
 		return err
 	}
@@ -84,7 +99,7 @@ func (a *accordChannel) request(node int, method, path, body string, result any)
 	case err != nil:
 		return err
 	case response.StatusCode >= http.StatusMultipleChoices:
-		return fmt.Errorf("%s %s: %s: %s", method, path, response.Status, text)
+		return fmt.Errorf("%s %s: %s: %s", request.Method, request.URL.Path, response.Status, text)
 	case result == nil:
 		return nil
 	}

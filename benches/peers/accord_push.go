@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
@@ -54,6 +53,4 @@ func (a *accordPush) dialPublisher() (*pushSocket, error) {
 
 func (*accordPush) publishFrame(_ int64, text []byte) []byte { return text }
 
-func (*accordPush) isAck(response []byte) bool {
-	return bytes.HasPrefix(response, []byte(`{"type":"ack"`))
-}
+func (*accordPush) isAck(response []byte) bool { return isAccordAck(response) }

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -24,9 +22,7 @@ type accordState struct {
 }
 
 func (*accordState) arguments(i int, dir string, clients, peers [nodes]string) ([]string, error) {
-	text := clusterConfig(filepath.Dir(dir), clients, peers)
-	config := filepath.Join(dir, "cluster.toml")
-	return []string{"serve", "--config", config, "--node", strconv.Itoa(i + 1)}, os.WriteFile(config, []byte(text), 0o644)
+	return serveArguments(i, dir, clients, peers, "")
 }
 
 func (a *accordState) close() {

@@ -18,7 +18,7 @@ const (
 	writeWithin  = time.Minute
 )
 
-// Case is a case of `accord bench`, a compare-and-set case or a fan-out case.
+// Case is a case of `accord bench`, a compare-and-set case, a case with a worker or a fan-out case.
 type Case struct {
 	Name     string
 	Letter   string // an alias of the name, for the cases of `accord bench`
@@ -34,7 +34,15 @@ type Case struct {
 	// Subscribers makes a fan-out case: one publisher and this many subscribers, over TLS.
 	// InFlight then also applies to a publisher with a rate.
 	Subscribers int
+	// Backlog makes a drain case: one worker acknowledges this many stored messages.
+	Backlog int
+	// IsWaiting times each message until a waiting worker has it.
+	IsWaiting bool
 }
+
+func (c Case) IsDrain() bool { return c.Backlog > 0 }
+
+func (c Case) IsQueue() bool { return c.IsDrain() || c.IsWaiting }
 
 func (c Case) IsFanOut() bool { return c.Subscribers > 0 }
 
@@ -47,6 +55,9 @@ var allCases = []Case{
 	{Name: "cas-1", Senders: 1, InFlight: 1, IsCompareAndSet: true},
 	{Name: "cas-256", Senders: 256, InFlight: 1, IsCompareAndSet: true},
 	{Name: "cas-256-pipelined", Senders: 4, InFlight: 64, IsCompareAndSet: true},
+	{Name: "drain", Channels: 1, Backlog: backlogDefault},
+	{Name: "drain-channels", Channels: 100, Backlog: backlogDefault},
+	{Name: "waiting-worker", Channels: 1, Every: 10 * time.Millisecond, IsWaiting: true},
 	{Name: "tls-large-channel", Subscribers: 1000, InFlight: 64, Every: 100 * time.Millisecond},
 	{Name: "tls-saturated-fanout", Subscribers: 1000, InFlight: 64},
 }

@@ -9,6 +9,9 @@
 // The compare-and-set cases run Accord and etcd under the same load generator. Each client updates
 // its own key on the condition that the key still has the version of the client's last write.
 //
+// In the drain cases and waiting-worker, a worker receives and acknowledges messages through a durable
+// subscription in Accord, and through a pull consumer with three replicas in NATS.
+//
 // The fan-out cases run Accord and Centrifugo over TLS under the same load generator. There, every
 // subscriber checks what it receives. Centrifugo is one process, and stores nothing durably.
 package main
@@ -47,12 +50,14 @@ func main() {
 	data := flag.String("data-dir", os.TempDir(), "directory for the clusters' data, on the disk that you want to measure")
 	rounds := flag.Int("rounds", 3, "number of rounds")
 	measured := flag.Duration("measured", 3*time.Second, "time to measure each case, after 2s of warm-up")
+	backlog := flag.Int("backlog", backlogDefault, "number of messages in the drain cases")
 	chart := flag.String("chart", "", "also write an SVG bar chart of the main cases to this `file`")
 	flag.Usage = func() {
 		fmt.Fprintln(flag.CommandLine.Output(), "usage: peers [flags] [CASE]...")
 		fmt.Fprintln(flag.CommandLine.Output(), "cases:", caseList())
 		fmt.Fprintln(flag.CommandLine.Output(), "`accord bench --help` describes those with a letter. The cas cases are compare-and-set on")
 		fmt.Fprintln(flag.CommandLine.Output(), "one key per client. Each client has its own connection, or shares one of four if pipelined.")
+		fmt.Fprintln(flag.CommandLine.Output(), "The drain cases and waiting-worker compare a subscription with a NATS pull consumer.")
 		fmt.Fprintln(flag.CommandLine.Output(), "The tls cases compare fan-out to 1,000 subscribers over TLS with Centrifugo.")
 		flag.PrintDefaults()
 	}
@@ -62,8 +67,13 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if *rounds < 1 || *measured < time.Second {
-		log.Fatal("-rounds must be at least 1, and -measured at least 1s")
+	if *rounds < 1 || *backlog < 1 || *measured < time.Second {
+		log.Fatal("-rounds and -backlog must be at least 1, and -measured at least 1s")
+	}
+	for i := range cases {
+		if cases[i].IsDrain() {
+			cases[i].Backlog = *backlog
+		}
 	}
 	if *chart != "" && !slices.ContainsFunc(cases, isCharted) {
 		log.Fatal("-chart shows none of these cases")
@@ -77,6 +87,10 @@ func main() {
 		Accord{*accord},
 		Peer{"NATS JetStream", filepath.Join(servers, "nats-server"), func() kind { return &nats{} }},
 		Peer{"etcd", filepath.Join(servers, "server"), func() kind { return &etcd{} }},
+		Peer{"Accord, worker", *accord, func() kind { return &accordQueue{} }},
+		Peer{"Accord, socket", *accord, func() kind { return &accordQueue{isSocket: true} }},
+		Peer{"NATS, AckExplicit", filepath.Join(servers, "nats-server"), func() kind { return &natsQueue{isExplicit: true} }},
+		Peer{"NATS, AckAll", filepath.Join(servers, "nats-server"), func() kind { return &natsQueue{} }},
 		Centrifugo{binary: filepath.Join(servers, "centrifugo"), accord: *accord},
 		Centrifugo{binary: filepath.Join(servers, "centrifugo"), accord: *accord, isSingleThreaded: true},
 	}

@@ -43,12 +43,22 @@ type storeKind interface {
 	openStore(clients [nodes]string) (Store, error)
 }
 
+// queueKind is a kind that runs only cases with a worker.
+type queueKind interface {
+	supports(c Case) bool
+	// openQueue fails while the cluster is starting.
+	openQueue(clients [nodes]string, count int) (Queue, error)
+}
+
 func (p Peer) Name() string { return p.name }
 
 func (p Peer) Supports(c Case) bool {
+	if kind, isQueue := p.kind().(queueKind); isQueue {
+		return kind.supports(c)
+	}
 	_, hasStore := p.kind().(storeKind)
 	_, hasKeys := p.kind().(*nats)
-	return !c.IsFanOut() && (hasStore || !c.IsCompareAndSet) && (hasKeys || !c.IsKeyed)
+	return !c.IsFanOut() && !c.IsQueue() && (hasStore || !c.IsCompareAndSet) && (hasKeys || !c.IsKeyed)
 }
 
 func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error) {
@@ -80,13 +90,17 @@ func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error
 
 	var channels []Channel
 	var store Store
+	var queue Queue
 	err = eventually(func() (err error) {
 		if err = listening(clients); err != nil {
 			return err
 		}
-		if c.IsCompareAndSet {
+		switch {
+		case c.IsCompareAndSet:
 			store, err = kind.(storeKind).openStore(clients)
-		} else {
+		case c.IsQueue():
+			queue, err = kind.(queueKind).openQueue(clients, c.Channels)
+		default:
 			channels, err = kind.(logKind).open(clients, c.Channels)
 		}
 		return err
@@ -95,8 +109,13 @@ func (p Peer) Measure(c Case, dir string, measured time.Duration) (Result, error
 		return Result{}, fmt.Errorf("the cluster did not start: %w", err)
 	}
 	used := func() (time.Duration, error) { return processorTime(started) }
-	if c.IsCompareAndSet {
+	switch {
+	case c.IsCompareAndSet:
 		return loadStore(c, store, measured, used)
+	case c.IsDrain():
+		return loadDrain(c, queue, used)
+	case c.IsWaiting:
+		return loadWaiting(c, queue, measured, used)
 	}
 	return load(c, channels, measured, used)
 }

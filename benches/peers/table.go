@@ -54,18 +54,20 @@ func (t Table) Add(c Case, system System, result Result) {
 	t[key(c, system)] = append(t[key(c, system)], result)
 }
 
-// Print writes medians and ranges in Markdown. The fan-out cases get a table of their own.
+// Print writes medians and ranges in Markdown. The drain and fan-out cases get tables of their own.
 func (t Table) Print(to io.Writer, cases []Case, systems []System) {
-	writes := slices.DeleteFunc(slices.Clone(cases), Case.IsFanOut)
-	fanOuts := slices.DeleteFunc(slices.Clone(cases), func(c Case) bool { return !c.IsFanOut() })
-	if len(writes) > 0 {
-		t.printColumns(to, writeColumns, writes, systems)
+	separator := ""
+	printTable := func(columns []column, belongs func(Case) bool) {
+		if chosen := slices.DeleteFunc(slices.Clone(cases), func(c Case) bool { return !belongs(c) }); len(chosen) > 0 {
+			fmt.Fprint(to, separator)
+			t.printColumns(to, columns, chosen, systems)
+			separator = "\n"
+		}
 	}
-	if len(writes) > 0 && len(fanOuts) > 0 {
-		fmt.Fprintln(to)
-	}
-	if len(fanOuts) > 0 {
-		t.printColumns(to, fanOutColumns, fanOuts, systems)
+	printTable(writeColumns, func(c Case) bool { return !c.IsFanOut() && !c.IsDrain() })
+	printTable(writeColumns[:2], Case.IsDrain)
+	printTable(fanOutColumns, Case.IsFanOut)
+	if slices.ContainsFunc(cases, Case.IsFanOut) {
 		fmt.Fprintf(to, fanOutNote, tls.CipherSuiteName(cipherSuite))
 	}
 }

@@ -50,6 +50,8 @@ const CHANGES_RATE: f64 = 240.0;
 const STATE_RATE: f64 = 200.0;
 /// For episodes that run only the `workers` workload, which then has its highest rate.
 const WORKERS_RATE: f64 = 240.0;
+/// For episodes that run only the `subscriptions` workload, which then has its highest rate.
+const SUBSCRIPTIONS_RATE: f64 = 240.0;
 /// A bound on one episode with all its waits.
 const EPISODE_WITHIN: Duration = Duration::from_secs(240);
 
@@ -224,6 +226,28 @@ fn workers_through_failovers_moves_and_restores() {
     }
     let mut restored = episode.history.restores.iter().flat_map(|it| &it.result);
     assert!(restored.any(|contents| contents.accepts_old_lease.is_some()));
+}
+
+/// Channels hibernate with a backlog, lose their leaders, and move. Two of the five nodes have no replica of a channel.
+#[test]
+fn subscriptions_through_failovers_moves_and_hibernation() {
+    use FaultKind::{Kill, PartitionOne, ReplaceNode};
+    let settings = Settings {
+        nodes: 5,
+        idle_ms: Some(DOZE_MS),
+        workloads: vec![Workload::Subscriptions],
+        channels_asked: Some(1),
+        rate: SUBSCRIPTIONS_RATE,
+        ..Settings::new(191)
+    };
+    let kinds = [ReplaceNode, Kill, PartitionOne];
+    let episode = survives_as(&settings, &kinds, NetworkKind::Proxy, 12);
+    assert!(episode.slept > 0.0, "no channel hibernated");
+    let operations = &episode.report.figures.operations;
+    for name in ["repeat", "change", "channel_created"] {
+        let name = format!("subscriptions_{name}");
+        assert!(operations.contains_key(&name), "{operations:?}");
+    }
 }
 
 /// A node is cut off for longer than it may serve private channels, while members are removed.

@@ -14,7 +14,7 @@ use accord_jepsen::run::settings::{Nemesis, Settings};
 use accord_jepsen::workload::Workload;
 use accord_jepsen::world::NetworkKind;
 
-use super::{CHANGES_RATE, EPISODE_WITHIN, STATE_RATE, TURN, WORKERS_RATE};
+use super::{CHANGES_RATE, EPISODE_WITHIN, STATE_RATE, SUBSCRIPTIONS_RATE, TURN, WORKERS_RATE};
 
 /// Seeds that are tried until the bug is seen. Whether it can be depends on what clients do in the
 /// moment of a fault, which no seed decides.
@@ -147,6 +147,19 @@ fn planted_appends_of_stale_leases_are_caught() {
     .is_failed(|_| true);
 }
 
+#[test]
+fn planted_forgetting_of_hibernating_channels_is_caught() {
+    // Episodes with `lull` have a short idle time.
+    Trial {
+        bug: "subscription_forgets_sleepers",
+        kinds: &[FaultKind::KillAll, FaultKind::Lull],
+        seed: 201,
+        seconds: 6,
+        expected: &[Property::P50],
+    }
+    .is_failed(|_| true);
+}
+
 /// Whether a node that was away is likely to get a snapshot.
 fn snapshots_often(settings: &Settings) -> bool {
     settings.raft().snapshot_after_entries == Some(40)
@@ -201,6 +214,9 @@ impl Trial<'_> {
     fn settings(&self, seed: u64) -> Settings {
         // Only the workloads that the expected properties check.
         let (workloads, rate) = match self.expected[0] {
+            property if property >= Property::P48 => {
+                (vec![Workload::Subscriptions], SUBSCRIPTIONS_RATE)
+            }
             property if property >= Property::P43 => (vec![Workload::Workers], WORKERS_RATE),
             property if property >= Property::P32 => {
                 let kinds = [Kind::Register, Kind::Bank];
@@ -217,6 +233,7 @@ impl Trial<'_> {
                             | Workload::State(_)
                             | Workload::Quota
                             | Workload::Workers
+                            | Workload::Subscriptions
                     )
                 });
                 (workloads, 100.0)

@@ -1,8 +1,8 @@
 //! The load programs. They measure a cluster from outside, through its sockets, and link none of the
 //! crates that they measure.
 //!
-//! `bench` is `accord bench`. `agents`, `channels`, `community`, `gap`, `links`, `retention`, `scrub`, `timers` and
-//! `users` are the scenarios of the program `accord-load`. The other modules serve both.
+//! `bench` is `accord bench`. `agents`, `channels`, `community`, `gap`, `links`, `retention`, `scrub`,
+//! `subscriptions`, `timers` and `users` are the scenarios of the program `accord-load`. The other modules serve both.
 
 #[cfg(feature = "scenarios")]
 pub mod agents;
@@ -22,6 +22,8 @@ pub mod percentiles;
 pub mod retention;
 #[cfg(feature = "scenarios")]
 pub mod scrub;
+#[cfg(feature = "scenarios")]
+pub mod subscriptions;
 #[cfg(feature = "scenarios")]
 pub mod timers;
 pub mod tls;

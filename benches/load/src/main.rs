@@ -10,6 +10,7 @@ mod cli {
     pub mod links;
     pub mod retention;
     pub mod scrub;
+    pub mod subscriptions;
     pub mod timers;
     pub mod users;
 }
@@ -27,6 +28,7 @@ use cli::gap::Gap;
 use cli::links::{Distance, Overload};
 use cli::retention::Retention;
 use cli::scrub::Scrub;
+use cli::subscriptions::Subscriptions;
 use cli::timers::Timers;
 use cli::users::Users;
 
@@ -53,6 +55,8 @@ enum Command {
     Retention(Retention),
     /// Measure clients' latency beside a scrub, the transfer of a repair, and a scrub of idle channels
     Scrub(Scrub),
+    /// Measure a durable subscription to many hibernating channels, at rest and while it catches up
+    Subscriptions(Subscriptions),
     /// Measure the delay of scheduled messages in many hibernating channels
     Timers(Timers),
     /// Measure the cost of connected users, with one channel per socket and with many
@@ -78,6 +82,7 @@ async fn perform(command: Command) -> Result<Verdict, String> {
         Command::Overload(overload) => cli::links::overload(overload).await,
         Command::Retention(retention) => cli::retention::perform(retention).await,
         Command::Scrub(scrub) => cli::scrub::perform(scrub).await,
+        Command::Subscriptions(options) => cli::subscriptions::perform(options).await,
         Command::Timers(timers) => cli::timers::perform(timers).await,
         Command::Users(users) => cli::users::perform(users).await,
     }

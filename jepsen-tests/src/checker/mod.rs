@@ -1,8 +1,9 @@
 //! Decides whether a history keeps the promises.
 //!
 //! One file for each property, P1 to P17, `changes/` for P18 to P24, `backups/` for P25 to P27, `members/` for
-//! P28 to P31, `state/` for P32 to P39, `quota` for P40 to P42, and `workers/` for P43 to P47. [`Property::statement`]
-//! says them in words. `F` is the final log of a channel, as read from every node after healing.
+//! P28 to P31, `state/` for P32 to P39, `quota` for P40 to P42, `workers/` for P43 to P47, and `subscriptions/` for
+//! P48 to P52. [`Property::statement`] says them in words. `F` is the final log of a channel, as read from every node
+//! after healing.
 //!
 //! Invariants:
 //! - the checker is a pure function of the history: no clock, no randomness, no I/O, so that a
@@ -38,6 +39,7 @@ mod p17_live;
 mod quota;
 mod report;
 mod state;
+mod subscriptions;
 mod workers;
 
 pub use backups::BackupFigures;
@@ -45,6 +47,7 @@ pub use changes::View;
 pub use figures::{Counts, FaultCounts, Figures, Gap, Spread};
 pub use members::disagreements;
 pub use report::{ANOMALIES_KEPT_MAX, Anomaly, Property, Report, WITNESSES_MAX};
+pub use subscriptions::Mirror;
 
 use crate::history::History;
 use facts::Facts;
@@ -101,6 +104,7 @@ pub fn check(history: &History) -> Report {
     members::check(history, &mut report);
     quota::check(history, &mut report);
     workers::check(history, &mut report);
+    subscriptions::check(history, &mut report);
     report
 }
 

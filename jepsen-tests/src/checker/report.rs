@@ -159,10 +159,15 @@ pub enum Property {
     P45,
     P46,
     P47,
+    P48,
+    P49,
+    P50,
+    P51,
+    P52,
 }
 
 impl Property {
-    pub const ALL: [Property; 47] = [
+    pub const ALL: [Property; 52] = [
         Property::P1,
         Property::P2,
         Property::P3,
@@ -210,6 +215,11 @@ impl Property {
         Property::P45,
         Property::P46,
         Property::P47,
+        Property::P48,
+        Property::P49,
+        Property::P50,
+        Property::P51,
+        Property::P52,
     ];
 
     /// The promise in words.
@@ -280,6 +290,13 @@ impl Property {
             Property::P45 => "only the current lease acts, until its time is up or a restore",
             Property::P46 => "a claim has the job's last checkpoint, input and command",
             Property::P47 => "a follower of streamed answers ends with what a fresh read returns",
+            Property::P48 => "a subscription's mirror ends with what a fresh read returns",
+            Property::P49 => "a channel's batches arrive in order, and without holes",
+            Property::P50 => {
+                "a subscription delivers every write, although nobody wakes its channel"
+            }
+            Property::P51 => "a pull that begins after a deletion does not get the text",
+            Property::P52 => "after healing a subscription's lag falls to 0",
         }
     }
 }

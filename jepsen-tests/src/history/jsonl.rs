@@ -3,8 +3,8 @@
 //! The first line is the header: format, version, seed, nodes, channels. Every other line is one
 //! record in order of time: an operation (at its invocation, with its outcome), a stream (at its
 //! opening, with its end), an event of a stream, or a fault. Then come the records of the `changes`,
-//! `members`, `quota`, state and `workers` workloads, the backups, each restore, the ending and the messages of its
-//! final logs. `grep` and `jq` are enough to look into it.
+//! `members`, `quota`, state, `workers` and `subscriptions` workloads, the backups, each restore, the ending and the
+//! messages of its final logs. `grep` and `jq` are enough to look into it.
 //!
 //! Invariants:
 //! - reading what was written gives the equal history, even one whose times are out of order;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::backups::{Backups, Restore};
 use super::{
     Ending, FaultRecord, FinalLog, History, Nanos, Operation, Seen, Stream, StreamEvent, changes,
-    members, quota, state, workers,
+    members, quota, state, subscriptions, workers,
 };
 
 const FORMAT: &str = "accord-history";
@@ -74,6 +74,9 @@ pub fn write(history: &History, mut out: impl Write) -> io::Result<()> {
     }
     for entry in &history.workers {
         line(&mut out, &Written::Worker(entry))?;
+    }
+    for entry in &history.subscriptions {
+        line(&mut out, &Written::Subscription(entry))?;
     }
     if let Some(backups) = &history.backups {
         line(&mut out, &Written::Backups(backups))?;
@@ -150,6 +153,7 @@ fn take(history: &mut History, record: Record) -> Result<(), &'static str> {
         Record::Quota(entry) => history.quota.push(entry),
         Record::State(entry) => history.state.push(entry),
         Record::Worker(entry) => history.workers.push(entry),
+        Record::Subscription(entry) => history.subscriptions.push(entry),
         Record::Backups(backups) => history.backups = Some(backups),
         Record::Restore(restore) => history.restores.push(restore),
         Record::Ending(ending) => history.ending = Some(ending),
@@ -187,6 +191,7 @@ enum Written<'h> {
     Quota(&'h quota::Entry),
     State(&'h state::Entry),
     Worker(&'h workers::Entry),
+    Subscription(&'h subscriptions::Entry),
     Backups(&'h Backups),
     Restore(&'h Restore),
     Ending(&'h Ending),
@@ -206,6 +211,7 @@ enum Record {
     Quota(quota::Entry),
     State(state::Entry),
     Worker(workers::Entry),
+    Subscription(subscriptions::Entry),
     Backups(Backups),
     Restore(Restore),
     Ending(Ending),

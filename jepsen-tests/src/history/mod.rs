@@ -15,6 +15,7 @@ pub mod recorder;
 #[cfg(test)]
 mod sample;
 pub mod state;
+pub mod subscriptions;
 pub mod workers;
 
 use serde::{Deserialize, Serialize};
@@ -63,6 +64,8 @@ pub struct History {
     /// The records of the `workers` workload, in order of their end.
     #[serde(default)]
     pub workers: Vec<workers::Entry>,
+    #[serde(default)]
+    pub subscriptions: Vec<subscriptions::Entry>,
     /// Absent if the run took no backups.
     #[serde(default)]
     pub backups: Option<backups::Backups>,

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{
     Action, ChannelIx, Ending, FaultRecord, History, Operation, Outcome, RunClock, Seen, Stream,
-    StreamEnd, StreamEvent, Via, changes, members, quota, state, workers,
+    StreamEnd, StreamEvent, Via, changes, members, quota, state, subscriptions, workers,
 };
 
 /// Why an operation is unknown that has no answer when the run ends.
@@ -40,6 +40,7 @@ struct Record {
     quota: Vec<quota::Entry>,
     state: Vec<state::Entry>,
     workers: Vec<workers::Entry>,
+    subscriptions: Vec<subscriptions::Entry>,
     processes: u32,
     subscribers: u32,
 }
@@ -206,6 +207,11 @@ impl Recorder {
         self.record().workers.push(entry);
     }
 
+    /// Adds a record of the `subscriptions` workload.
+    pub fn subscription(&self, entry: subscriptions::Entry) {
+        self.record().subscriptions.push(entry);
+    }
+
     /// How many operations have begun.
     pub fn operations(&self) -> u64 {
         self.record().operations.len() as u64
@@ -229,6 +235,7 @@ impl Recorder {
             quota: std::mem::take(&mut record.quota),
             state: std::mem::take(&mut record.state),
             workers: std::mem::take(&mut record.workers),
+            subscriptions: std::mem::take(&mut record.subscriptions),
             ..History::default()
         }
     }

@@ -50,6 +50,7 @@ pub fn small() -> History {
         quota: Vec::new(),
         state: Vec::new(),
         workers: Vec::new(),
+        subscriptions: Vec::new(),
         backups: None,
         restores: Vec::new(),
         operations: vec![

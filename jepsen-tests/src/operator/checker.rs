@@ -18,6 +18,8 @@ pub enum Violation {
     Stuck(String),
     #[error("O4: prune deleted the newest backup that could be restored: {0:?}")]
     Pruned(Backup),
+    #[error("O5: the subscription's mirror did not converge: {0}")]
+    Mirror(String),
 }
 
 pub fn check(history: &[Event]) -> Vec<Violation> {
@@ -50,6 +52,9 @@ pub fn check(history: &[Event]) -> Vec<Violation> {
                 let logs = channels.iter().flat_map(|it| &it.logs);
                 violations.extend(logs.filter_map(|log| round.loss(log)));
                 round = Round::after(channels);
+            }
+            Event::Mirrored { differences } => {
+                violations.extend(differences.iter().cloned().map(Violation::Mirror));
             }
             Event::Stuck(why) => violations.push(Violation::Stuck(why.clone())),
         }

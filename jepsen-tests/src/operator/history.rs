@@ -29,6 +29,10 @@ pub enum Event {
     Wiped(u64),
     /// A round ended with all nodes serving.
     Serving(Vec<ChannelLogs>),
+    /// After a round, the subscription's mirror differed from a fresh read in these ways.
+    Mirrored {
+        differences: Vec<String>,
+    },
     /// A round ended without a serving cluster, for this reason.
     Stuck(String),
 }

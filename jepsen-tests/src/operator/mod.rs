@@ -12,6 +12,7 @@ mod history;
 mod plan;
 mod repair;
 mod steps;
+mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -137,6 +138,7 @@ struct Operator<'a> {
     backups: Vec<Backup>,
     last_restored: Option<Backup>,
     round: Round,
+    worker: subscription::Worker,
     /// The start of the unread part of each node's log.
     log_offsets: BTreeMap<u64, usize>,
     history: Vec<Event>,
@@ -177,6 +179,7 @@ impl<'a> Operator<'a> {
             backups: Vec::new(),
             last_restored: None,
             round: Round::default(),
+            worker: subscription::Worker::default(),
             log_offsets: BTreeMap::new(),
             history: Vec::new(),
             performed: Vec::new(),
@@ -184,6 +187,7 @@ impl<'a> Operator<'a> {
             began: Instant::now(),
             say,
         };
+        subscription::subscribe(&operator.cluster.api(1)).await?;
         operator.repair().await?;
         Ok(operator)
     }
@@ -227,6 +231,7 @@ impl<'a> Operator<'a> {
         }
         self.note("following the advice");
         self.repair().await?;
+        self.compare_mirror().await;
         // The operator restarts nodes, which would hide a crash.
         let mut nodes = self.cluster.slot_ids().into_iter();
         match nodes.find(|node| self.cluster.log(*node).contains("panicked")) {

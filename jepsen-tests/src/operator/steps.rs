@@ -44,6 +44,7 @@ impl Operator<'_> {
         let name = step.chars().take_while(char::is_ascii_alphabetic).collect();
         self.performed.push((name, outcome.status));
         Box::pin(self.probe()).await;
+        Box::pin(self.probe_subscription()).await;
         Ok(outcome)
     }
 

@@ -94,16 +94,23 @@ pub fn lines(history: &History, report: &Report) -> Vec<String> {
 
 /// One line for each workload that counts its own kinds of operation.
 fn successes(operations: &BTreeMap<String, Counts>) -> impl Iterator<Item = String> {
-    ["changes", "members", "quota", "state", "workers"]
-        .into_iter()
-        .filter_map(|workload| {
-            let succeeded = operations.iter().filter_map(|(name, counts)| {
-                let name = name.strip_prefix(workload)?.strip_prefix('_')?;
-                Some(format!("{name} {}", counts.ok))
-            });
-            let succeeded = succeeded.collect::<Vec<_>>().join(", ");
-            (!succeeded.is_empty()).then(|| format!("successes of {workload}: {succeeded}"))
-        })
+    [
+        "changes",
+        "members",
+        "quota",
+        "state",
+        "workers",
+        "subscriptions",
+    ]
+    .into_iter()
+    .filter_map(|workload| {
+        let succeeded = operations.iter().filter_map(|(name, counts)| {
+            let name = name.strip_prefix(workload)?.strip_prefix('_')?;
+            Some(format!("{name} {}", counts.ok))
+        });
+        let succeeded = succeeded.collect::<Vec<_>>().join(", ");
+        (!succeeded.is_empty()).then(|| format!("successes of {workload}: {succeeded}"))
+    })
 }
 
 /// A few lines about a campaign.

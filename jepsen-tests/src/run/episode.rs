@@ -197,6 +197,16 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     if context.workers.channels().is_empty() && settings.workloads.contains(&Workload::Workers) {
         say("the workers workload did not run: it could not add an agent");
     }
+    Box::pin(ending::subscriptions::look(
+        &context,
+        &ending,
+        settings.seed,
+    ))
+    .await;
+    let has_subscribed = !context.subscriptions.subscriptions().is_empty();
+    if !has_subscribed && settings.workloads.contains(&Workload::Subscriptions) {
+        say("the subscriptions workload did not run: it could not subscribe");
+    }
     let _ = phase.send(Phase::Done);
     reasons.extend(drained(&mut subscribers, "a subscriber").await);
     if settings.is_unattended {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{Phase, changes, members, quota, state, workers};
+use super::{Phase, changes, members, quota, state, subscriptions, workers};
 use crate::client::access::Access;
 use crate::client::api::Api;
 use crate::client::http::Http;
@@ -45,6 +45,7 @@ pub struct Context {
     pub quota: quota::Board,
     pub state: state::Board,
     pub workers: workers::Board,
+    pub subscriptions: subscriptions::Board,
     /// The nodes that clients use, each with the time until which it is avoided.
     nodes: Mutex<Vec<(NodeAddress, Nanos)>>,
     /// The last seq that each subscriber got.
@@ -81,6 +82,7 @@ impl Context {
             quota: quota::Board::default(),
             state: state::Board::default(),
             workers: workers::Board::default(),
+            subscriptions: subscriptions::Board::default(),
             reached: Mutex::new(BTreeMap::new()),
             oddities: Mutex::new(Oddities::default()),
         }

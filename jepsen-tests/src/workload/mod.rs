@@ -25,6 +25,7 @@ pub mod sessions;
 pub mod sockets;
 pub mod state;
 pub mod streams;
+pub mod subscriptions;
 pub mod workers;
 
 use std::fmt;
@@ -101,10 +102,12 @@ pub enum Workload {
     Quota,
     /// Workers that claim, stream, wait, stall and fail, and the users whose jobs they run.
     Workers,
+    /// Workers that crash while they mirror the channels of all workloads through durable subscriptions.
+    Subscriptions,
 }
 
 impl Workload {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -123,9 +126,10 @@ impl Workload {
         Self::State(Kind::Tally),
         Self::Quota,
         Self::Workers,
+        Self::Subscriptions,
     ];
     /// Those of an episode for which none are named.
-    pub const USUAL: [Self; 16] = [
+    pub const USUAL: [Self; 17] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -142,6 +146,7 @@ impl Workload {
         Self::State(Kind::Churn),
         Self::Quota,
         Self::Workers,
+        Self::Subscriptions,
     ];
 
     pub fn name(self) -> &'static str {
@@ -160,6 +165,7 @@ impl Workload {
             Self::State(kind) => kind.name(),
             Self::Quota => "quota",
             Self::Workers => "workers",
+            Self::Subscriptions => "subscriptions",
         }
     }
 
@@ -174,7 +180,12 @@ impl Workload {
             Self::Conditional | Self::Listing => 2,
             Self::Commands => commands::CLIENTS,
             // These start several kinds of client.
-            Self::Changes | Self::Members | Self::State(_) | Self::Quota | Self::Workers => 1,
+            Self::Changes
+            | Self::Members
+            | Self::State(_)
+            | Self::Quota
+            | Self::Workers
+            | Self::Subscriptions => 1,
         }
     }
 
@@ -194,7 +205,8 @@ impl Workload {
             | Self::Members
             | Self::State(_)
             | Self::Quota
-            | Self::Workers => 0.0,
+            | Self::Workers
+            | Self::Subscriptions => 0.0,
         }
     }
 }
@@ -245,7 +257,7 @@ pub fn start(context: &Arc<Context>, workloads: &[Workload], rate: f64, seed: u6
             } else {
                 0.0
             };
-            let client = Client {
+            let mut client = Client {
                 context: Arc::clone(context),
                 rng: Rng::new(kind_seeds.next_u64()),
                 name: format!("{kind}-{index}"),
@@ -277,6 +289,13 @@ pub fn start(context: &Arc<Context>, workloads: &[Workload], rate: f64, seed: u6
                 }
                 Workload::Workers => {
                     workers::start(client, rate, &mut clients);
+                    continue;
+                }
+                Workload::Subscriptions => {
+                    subscriptions::start(&mut client, rate, &mut clients);
+                    if !workloads.contains(&Workload::Changes) {
+                        clients.askers.spawn(changes::erase(client));
+                    }
                     continue;
                 }
                 Workload::State(kind) => {

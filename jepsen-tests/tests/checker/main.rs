@@ -12,4 +12,5 @@ mod random;
 mod simulated;
 mod sketch;
 mod state;
+mod subscriptions;
 mod workers;

@@ -9,7 +9,7 @@ mod bench;
 mod catalogue;
 pub mod figures;
 mod grow;
-mod idle;
+pub(crate) mod idle;
 mod kill;
 mod lists;
 mod picks;

@@ -22,6 +22,9 @@ pub struct Community {
     /// Add a server that overdoes one thing; several kinds run one after another
     #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = neighbor_names())]
     neighbor: Vec<String>,
+    /// Also measure the community while a backend follows it through a durable subscription
+    #[arg(long)]
+    subscription: bool,
     /// A neighbor's load, as a multiple of its share
     #[arg(long, default_value_t = 10, value_parser = up_to(1_000))]
     times: usize,
@@ -83,7 +86,12 @@ pub async fn perform(options: Community) -> Result<Verdict, String> {
         std::fs::write(&file, text).map_err(|error| format!("{}: {error}", file.display()))?;
     }
     outcome.map_err(|error| error.to_string())?;
-    let alone = figures.community.iter().map(|period| &period.seen);
+    let subscribed = figures.subscription.iter().map(|run| &run.beside);
+    let alone = figures
+        .community
+        .iter()
+        .chain(subscribed)
+        .map(|period| &period.seen);
     let mut all = alone.chain(figures.neighbors.iter().map(|run| &run.beside));
     match all.any(|seen| seen.error_count() + seen.lost_subscriptions > 0) {
         true => Ok(Verdict::Failed),
@@ -108,6 +116,9 @@ impl Community {
         }
         if !self.neighbor.is_empty() && !self.steps.contains(&Step::Community) {
             return Err("--neighbor needs the step community".into());
+        }
+        if self.subscription && !self.steps.contains(&Step::Community) {
+            return Err("--subscription needs the step community".into());
         }
         let is_wanted = |kind: &&Neighbor| {
             self.neighbor
@@ -134,6 +145,7 @@ impl Community {
             users: self.users,
             servers: self.servers,
             posts_per_second: self.rate,
+            has_subscription: self.subscription,
             times: self.times,
             browsers: self.browsers,
             storm_users: self.storm_users,

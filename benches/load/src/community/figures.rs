@@ -1,5 +1,6 @@
 //! The results of a run, as `--json` writes them.
 
+use accord_jepsen::history::subscriptions::Lag;
 use serde::Serialize;
 
 use super::neighbor::Neighbor;
@@ -11,6 +12,7 @@ pub struct Figures {
     /// The community on the program under test, for each size of the cluster.
     pub community: Vec<Period>,
     pub base_community: Option<Period>,
+    pub subscription: Option<Subscribed>,
     pub neighbors: Vec<Beside>,
     pub idle: Option<Idle>,
     pub storm: Option<Storm>,
@@ -33,6 +35,16 @@ pub struct NodeCost {
     pub fsyncs: f64,
     /// At the end of the period.
     pub resident_bytes: u64,
+}
+
+/// The community beside a durable subscription, and after its deletion.
+#[derive(Debug, Clone, Serialize)]
+pub struct Subscribed {
+    pub beside: Period,
+    pub after: Period,
+    /// The events that the workers acknowledged during `beside`, and the lag at its end.
+    pub events: u64,
+    pub lag: Lag,
 }
 
 /// The community before and beside a neighbor, and the neighbor itself.

@@ -16,6 +16,7 @@ mod neighbor;
 mod populate;
 mod site;
 mod steps;
+mod subscriber;
 pub mod table;
 pub mod tally;
 mod text;
@@ -64,6 +65,7 @@ pub struct Settings {
     pub servers: usize,
     pub posts_per_second: f64,
     pub neighbors: Vec<Neighbor>,
+    pub has_subscription: bool,
     /// A neighbor's load, as a multiple of its share.
     pub times: usize,
     pub browsers: usize,
@@ -90,14 +92,14 @@ pub async fn run(settings: &Settings, figures: &mut Figures, say: Say<'_>) -> Re
     let start = |program, nodes| Box::pin(Run::start(settings, program, nodes, say));
     if settings.steps.contains(&Step::Community) {
         if let Some(base) = &settings.base {
-            start(base, nodes).await?.community(&[], figures).await?;
+            start(base, nodes).await?.community(false, figures).await?;
             figures.base_community = figures.community.pop();
         }
         let run = start(&settings.tested, nodes).await?;
-        run.community(&settings.neighbors, figures).await?;
+        run.community(true, figures).await?;
         for nodes in further_sizes {
             let run = start(&settings.tested, *nodes).await?;
-            run.community(&[], figures).await?;
+            run.community(false, figures).await?;
         }
     }
     if settings.steps.contains(&Step::Idle) {

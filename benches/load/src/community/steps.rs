@@ -7,12 +7,13 @@ use tokio::time::Instant;
 
 use super::crowd::{Command, Role, Setup};
 use super::deployment::Deployment;
-use super::figures::{Beside, Figures, Idle, NodeCost, Period, Storm};
+use super::figures::{Beside, Figures, Idle, NodeCost, Period, Storm, Subscribed};
 use super::group::Group;
 use super::layout::Layout;
 use super::neighbor::{Neighbor, STORM_TEAM};
 use super::populate::populate;
 use super::site::Site;
+use super::subscriber::Subscriber;
 use super::{Error, Program, Settings, pause};
 use crate::host::Processors;
 
@@ -46,12 +47,9 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Measures the community alone, and then before and beside each neighbor. Adds each result when it is complete.
-    pub async fn community(
-        mut self,
-        neighbors: &[Neighbor],
-        figures: &mut Figures,
-    ) -> Result<(), Error> {
+    /// Measures the community alone. The main run also measures it beside the subscription and each neighbor.
+    /// Adds each result when it is complete.
+    pub async fn community(mut self, is_main: bool, figures: &mut Figures) -> Result<(), Error> {
         let Settings {
             users,
             servers,
@@ -64,12 +62,42 @@ impl<'a> Run<'a> {
         community.perform(Command::Begin).await?;
         pause(self.settings.settle).await;
         figures.community.push(self.measure(&mut community).await?);
-        for kind in neighbors {
+        if !is_main {
+            return Ok(());
+        }
+        if self.settings.has_subscription {
+            figures.subscription = Some(self.subscribed(&mut community).await?);
+        }
+        for kind in &self.settings.neighbors {
             figures
                 .neighbors
                 .push(self.beside(&mut community, *kind).await?);
         }
         Ok(())
+    }
+
+    /// Measures a period with a subscription, and then another one without it.
+    async fn subscribed(&self, community: &mut Group) -> Result<Subscribed, Error> {
+        (self.say)("Subscription");
+        let subscriber = Subscriber::subscribe(&self.deployment.backend).await?;
+        let measuring = async {
+            pause(self.settings.settle).await;
+            subscriber.take_events();
+            let period = self.measure(community).await?;
+            Ok::<_, Error>((period, subscriber.take_events(), subscriber.lag().await?))
+        };
+        let (beside, events, lag) = tokio::select! {
+            measured = Box::pin(measuring) => measured?,
+            Err(error) = Box::pin(subscriber.work()) => return Err(error),
+        };
+        subscriber.unsubscribe().await?;
+        pause(self.settings.settle).await;
+        Ok(Subscribed {
+            beside,
+            after: self.measure(community).await?,
+            events,
+            lag,
+        })
     }
 
     async fn beside(&mut self, community: &mut Group, kind: Neighbor) -> Result<Beside, Error> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::figures::{Beside, Figures, Idle, NodeCost, Period, Storm};
+use super::figures::{Beside, Figures, Idle, NodeCost, Period, Storm, Subscribed};
 use super::tally::{Operation, Summary};
 use crate::bench::table::{align, number};
 
@@ -94,6 +94,12 @@ pub fn render(figures: &Figures) -> String {
     let mut sections = Vec::new();
     if let Some((first, others)) = figures.community.split_first() {
         sections.push(community(first, others, figures.base_community.as_ref()));
+        sections.extend(
+            figures
+                .subscription
+                .iter()
+                .map(|run| subscription(first, run)),
+        );
     }
     sections.extend(figures.neighbors.iter().map(neighbor));
     if !figures.neighbors.is_empty() {
@@ -124,6 +130,26 @@ fn community(first: &Period, others: &[Period], base: Option<&Period>) -> String
         "## Community\n{}{}",
         compare(COMMUNITY, &columns),
         notes.collect::<String>()
+    )
+}
+
+fn subscription(before: &Period, run: &Subscribed) -> String {
+    let columns = [
+        ("before", before),
+        ("subscribed", &run.beside),
+        ("after", &run.after),
+    ];
+    let columns = columns.map(|(name, period)| (name.to_owned(), period));
+    let cpu = |period: &Period| period.per_message(cpu_ms).sum::<f64>();
+    let without = f64::midpoint(cpu(before), cpu(&run.after));
+    format!(
+        "## Subscription\n{}The subscription changed the CPU time per message by {:+.1} %. Its workers acknowledged {} \
+         events, and ended {} ms behind.\n{}",
+        compare(COMMUNITY, &columns),
+        100.0 * (cpu(&run.beside) / without - 1.0),
+        run.events,
+        run.lag.oldest_pending_ms,
+        errors("subscribed", &run.beside.seen),
     )
 }
 

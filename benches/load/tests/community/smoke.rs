@@ -104,6 +104,17 @@ fn every_neighbor_runs_beside_the_community() {
 }
 
 #[test]
+fn a_subscription_follows_the_community() {
+    let arguments = "--binary PROGRAM --steps community --subscription --seconds 3 --settle 0";
+    let Some((tables, figures)) = run(arguments) else {
+        return;
+    };
+    assert!(tables.contains("subscribed / before"), "{tables}");
+    let run = &figures["subscription"];
+    assert!(run["events"].as_u64().unwrap() > 0, "{run}");
+}
+
+#[test]
 fn idle_browsers_connect_and_a_storm_rejoins_every_channel() {
     let Some((tables, figures)) = run("--binary PROGRAM --steps idle,storm --seconds 1 --settle 0")
     else {

@@ -10,6 +10,7 @@ pub(super) mod membership;
 mod patience;
 pub mod quota;
 pub mod state;
+pub mod subscriptions;
 pub mod workers;
 
 use std::collections::BTreeMap;

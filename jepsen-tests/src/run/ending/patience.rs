@@ -22,6 +22,10 @@ pub struct Patience {
     pub trimmed: Duration,
     /// For a requested erasure to finish on all nodes.
     pub erased: Duration,
+    /// For a subscription's lag to end. A batch that has failed often waits a minute.
+    pub drained: Duration,
+    /// For a mirror to have every write, once its subscription has no lag.
+    pub mirrored: Duration,
 }
 
 impl Patience {
@@ -33,6 +37,8 @@ impl Patience {
         page: super::logs::LOG_WITHIN,
         trimmed: Duration::from_secs(60),
         erased: Duration::from_secs(60),
+        drained: Duration::from_secs(90),
+        mirrored: Duration::from_secs(5),
     };
     pub const SHORT_WAIT: Self = {
         let short_wait = Duration::from_secs(5);
@@ -44,6 +50,8 @@ impl Patience {
             page: short_wait,
             trimmed: short_wait,
             erased: short_wait,
+            drained: short_wait,
+            mirrored: short_wait,
         }
     };
 
