@@ -137,6 +137,7 @@ fn planted_lost_updates_are_caught() {
 
 #[test]
 fn planted_appends_of_stale_leases_are_caught() {
+    // Every episode has a takeover, whatever its speed.
     Trial {
         bug: "append_unfenced",
         kinds: &[],
@@ -144,7 +145,7 @@ fn planted_appends_of_stale_leases_are_caught() {
         seconds: 4,
         expected: &[Property::P44],
     }
-    .is_failed(|_| true);
+    .is_failed_within(1, |_| true);
 }
 
 #[test]
@@ -188,6 +189,10 @@ struct Trial<'t> {
 impl Trial<'_> {
     /// Runs episodes that are `fit` to show the bug until one fails by an expected property.
     fn is_failed(&self, fit: impl Fn(&Settings) -> bool) {
+        self.is_failed_within(TRIES, fit);
+    }
+
+    fn is_failed_within(&self, tries: usize, fit: impl Fn(&Settings) -> bool) {
         let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
@@ -195,7 +200,7 @@ impl Trial<'_> {
             .unwrap();
         let mut seen = Vec::new();
         let episodes = (self.seed..).map(|seed| self.settings(seed)).filter(fit);
-        for settings in episodes.take(TRIES) {
+        for settings in episodes.take(tries) {
             let episode = runtime.block_on(ended(&settings));
             if let Some((kind, why)) = episode.cannot.first() {
                 return accord_jepsen::skip(format!("{kind}: {why}"));
@@ -208,7 +213,7 @@ impl Trial<'_> {
             }
             seen.push(counts);
         }
-        panic!("{} went unnoticed under {TRIES} seeds: {seen:?}", self.bug);
+        panic!("{} went unnoticed under {tries} seeds: {seen:?}", self.bug);
     }
 
     fn settings(&self, seed: u64) -> Settings {

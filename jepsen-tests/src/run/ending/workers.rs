@@ -18,7 +18,7 @@ use crate::history::workers::{Entry, Final, InterventionKind, Job};
 use crate::wait::{moment, wait_until};
 use crate::workload::context::{Context, NodeAddress};
 use crate::workload::rest::PAGE_MAX;
-use crate::workload::workers::{AGENT, Session, cancel_request, retention_request};
+use crate::workload::workers::{Session, cancel_request, keeper, retention_request};
 
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 /// Longer than any lease, sleep or backoff of the workload. Only a wrong clock sets a deadline that far ahead.
@@ -98,7 +98,7 @@ async fn jobs(
     let first = format!("{}/jobs?limit={PAGE_MAX}", channel.path());
     let listed = context.api(node).all_pages::<Job>(&first).await;
     let mut jobs = listed.map_err(|error| error.to_string())?;
-    jobs.retain(|job| job.agent == AGENT);
+    jobs.retain(|job| job.agent != keeper::AGENT);
     Ok(jobs)
 }
 

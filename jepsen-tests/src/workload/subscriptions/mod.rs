@@ -23,13 +23,21 @@ use crate::world::PROBE_SERVER;
 use writer::Role;
 
 /// The subscriptions of a run. Those that are not due before the load ends are left out.
-const PLANS: [Plan; 4] = [
+const PLANS: [Plan; 5] = [
     Plan {
         name: "everything",
         is_of_cluster: true,
         is_from_start: true,
         delay: Duration::ZERO,
         workers: 3,
+    },
+    // Its channels hibernate, move and lose their leaders with a backlog, and retention overtakes it.
+    Plan {
+        name: "stalled",
+        is_of_cluster: false,
+        is_from_start: true,
+        delay: Duration::ZERO,
+        workers: 0,
     },
     Plan {
         name: "early",
@@ -64,6 +72,7 @@ struct Plan {
     is_of_cluster: bool,
     is_from_start: bool,
     delay: Duration,
+    /// The number of workers during the load. One more joins afterward.
     workers: u32,
 }
 
@@ -93,8 +102,9 @@ pub(super) fn start(founder: &mut Client, rate: f64, clients: &mut Clients) {
         clients.finishers.spawn(async move {
             Box::pin(subscribe(&mut creator, plan)).await;
         });
-        for _ in 0..plan.workers {
-            clients.subscribers.spawn(worker::run(session(), plan.name));
+        for index in 0..=plan.workers {
+            let working = worker::run(session(), plan.name, index == plan.workers);
+            clients.subscribers.spawn(working);
         }
     }
 }

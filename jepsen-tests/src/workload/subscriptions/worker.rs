@@ -10,7 +10,7 @@ use crate::history::subscriptions::{Delivery, Entry, Pulled, Subscription};
 use crate::workload::changes::requests::{Failure, Request};
 use crate::workload::changes::{between_ms, lock, pause};
 use crate::workload::workers::Session;
-use crate::workload::{Phase, pause_over, run_done};
+use crate::workload::{Phase, load_ended, pause_over, run_done};
 
 const WAIT_MS: u64 = 1_000;
 /// The lease of a worker that means to acknowledge in time. A lost response blocks its channels this long.
@@ -42,10 +42,13 @@ struct Worker {
     subscription: Subscription,
 }
 
-pub(super) async fn run(session: Session, name: &'static str) {
+pub(super) async fn run(session: Session, name: &'static str, is_late: bool) {
     let mut phase = session.context.phase.clone();
     let mut created = session.context.subscriptions.subscriptions.subscribe();
     let working = async {
+        if is_late {
+            load_ended(&mut session.context.phase.clone()).await;
+        }
         let subscription = created.wait_for(|all| all.contains_key(name)).await.ok()?[name].clone();
         let mut worker = Worker {
             session,

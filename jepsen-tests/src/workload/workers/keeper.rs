@@ -15,7 +15,7 @@ use crate::workload::changes::requests::Request;
 use crate::workload::context::Context;
 
 /// An agent of its own, so that no worker takes the job.
-pub(super) const AGENT: &str = "keep";
+pub(crate) const AGENT: &str = "keep";
 /// The longest lease.
 const LEASE_MS: u64 = 3_600_000;
 const WAIT_MS: u64 = 2_000;

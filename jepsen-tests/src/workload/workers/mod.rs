@@ -86,6 +86,7 @@ pub(super) fn start(mut founder: Client, rate: f64, clients: &mut Clients) {
             let first = channels[0].clone();
             session.context.workers.channels.send_replace(channels);
             Box::pin(keeper::acquire(&mut session, &first)).await;
+            Box::pin(worker::take_over(&mut session, &first)).await;
         }
     });
 }
@@ -251,7 +252,7 @@ async fn create(session: &mut Session) -> Option<Vec<ChannelRef>> {
     let (requests, rng) = (&session.requests, &mut session.rng);
     let server = requests.create("/api/servers", body, rng).await?;
     // The agents come first, so that a node that knows a channel also knows them.
-    for agent in [AGENT, keeper::AGENT] {
+    for agent in [AGENT, keeper::AGENT, worker::TAKEOVER_AGENT] {
         let request = Request {
             method: "PUT",
             body: Some(json!({"kind": "worker", "reply": "stream"})),

@@ -7,10 +7,11 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{AGENT, Session, claim_request, is_lease_lost, job_path};
+use super::{AGENT, Session, cancel_request, claim_request, is_lease_lost, job_path};
 use crate::client::wire::{ChannelRef, Message};
 use crate::history::workers::{
-    Action, Entry, Lease, Outcome, PIECE_MARKS, REPLACEMENT_PREFIX, Step, answer_to,
+    Action, Command, Entry, InterventionKind, Lease, Outcome, PIECE_MARKS, REPLACEMENT_PREFIX,
+    Step, answer_to,
 };
 use crate::run::ending::changes::{eventually, unix_ms};
 use crate::workload::changes::link::violation;
@@ -18,6 +19,10 @@ use crate::workload::changes::requests::{Failure, Request};
 use crate::workload::changes::{RETRY_PAUSE, between_ms, lock, pause};
 use crate::workload::{Phase, pause_over};
 
+/// An agent of its own, so that no other worker takes the job of [`take_over`].
+pub(super) const TAKEOVER_AGENT: &str = "takeover";
+/// The claims after which a takeover is abandoned. Only a fault delays a job that long.
+const TAKEOVER_CLAIMS_MAX: u32 = 20;
 const WAIT_MS: u64 = 1_000;
 /// A worker stalls or vanishes only with a short lease. A long one outlasts most failovers.
 const SHORT_LEASE_MS: u64 = 1_000;
@@ -52,6 +57,9 @@ pub(super) struct Claim {
     input: Option<Message>,
 }
 
+/// A job's channel, the lease's secret, and its record.
+type Claimed = (ChannelRef, String, Lease);
+
 /// The work on one lease.
 struct Holder<'a> {
     session: &'a mut Session,
@@ -67,8 +75,14 @@ pub(super) async fn run(mut session: Session) {
     };
     let mut phase = session.context.phase.clone();
     while *phase.borrow() != Phase::Done {
-        match claim(&mut session, &channels[0].server).await {
-            Ok(Some(mut holder)) => {
+        let is_running = *phase.borrow() == Phase::Running;
+        let lease_ms = match is_running && !session.one_in(LONG_LEASE_ONE_IN) {
+            true => SHORT_LEASE_MS,
+            false => LONG_LEASE_MS,
+        };
+        match claim(&mut session, (&channels[0].server, AGENT), lease_ms).await {
+            Ok(Some(claimed)) => {
+                let mut holder = Holder::new(&mut session, claimed);
                 Box::pin(holder.work()).await;
                 holder.session.record(Entry::Lease(holder.record));
             }
@@ -80,13 +94,59 @@ pub(super) async fn run(mut session: Session) {
     }
 }
 
-async fn claim<'a>(session: &'a mut Session, server: &str) -> Result<Option<Holder<'a>>, Failure> {
-    let is_running = *session.context.phase.borrow() == Phase::Running;
-    let lease_ms = match is_running && !session.one_in(LONG_LEASE_ONE_IN) {
-        true => SHORT_LEASE_MS,
-        false => LONG_LEASE_MS,
-    };
-    let request = claim_request(server, AGENT, WAIT_MS, lease_ms);
+/// Lets a lease expire, claims its job again, and appends under both leases. The other workers do this only by chance,
+/// which a short or slow run may not give them.
+pub(super) async fn take_over(session: &mut Session, channel: &ChannelRef) -> Option<()> {
+    let text = format!("/{TAKEOVER_AGENT} once");
+    let posted = session.post(channel, json!({"message": text})).await?;
+    let job = posted["id"].as_str()?.to_owned();
+    session.record(Entry::Command(Command {
+        channel: channel.channel.clone(),
+        job: job.clone(),
+        seq: posted["seq"].as_u64()?,
+        text,
+    }));
+    let mut is_complete = false;
+    if let Some(first) = claim_takeover(session, channel, SHORT_LEASE_MS).await {
+        let mut other = Session::new(&session.context, session.rng.next_u64());
+        let mut old = Holder::new(&mut other, first);
+        if let Some(second) = claim_takeover(session, channel, LONG_LEASE_MS).await {
+            let mut new = Holder::new(session, second);
+            if new.append().await.is_some() {
+                old.append().await;
+                is_complete = new.send(Action::Complete { message: None }).await.is_some();
+            }
+            new.session.record(Entry::Lease(new.record));
+        }
+        session.record(Entry::Lease(old.record));
+    }
+    if !is_complete {
+        let (kind, request) = (InterventionKind::Cancel, cancel_request(channel, &job));
+        session.intervene(&job, kind, &request).await;
+    }
+    Some(())
+}
+
+async fn claim_takeover(
+    session: &mut Session,
+    channel: &ChannelRef,
+    lease_ms: u64,
+) -> Option<Claimed> {
+    for _ in 0..TAKEOVER_CLAIMS_MAX {
+        match claim(session, (&channel.server, TAKEOVER_AGENT), lease_ms).await {
+            Ok(Some(claimed)) => return Some(claimed),
+            Ok(None) | Err(_) => pause(RETRY_PAUSE).await,
+        }
+    }
+    None
+}
+
+async fn claim(
+    session: &mut Session,
+    (server, agent): (&str, &str),
+    lease_ms: u64,
+) -> Result<Option<Claimed>, Failure> {
+    let request = claim_request(server, agent, WAIT_MS, lease_ms);
     let context = &session.context;
     let (node, invoked) = (context.pick_node(&mut session.rng), context.clock.now());
     let response = session.requests.send(node, &request).await?;
@@ -110,19 +170,24 @@ async fn claim<'a>(session: &'a mut Session, server: &str) -> Result<Option<Hold
         input: claim.input.map(|input| input.message),
         steps: Vec::new(),
     };
-    Ok(Some(Holder {
-        session,
-        channel: ChannelRef {
-            server: claim.server,
-            channel: claim.channel,
-        },
-        secret: claim.lease,
-        record,
-        appends: 0,
-    }))
+    let channel = ChannelRef {
+        server: claim.server,
+        channel: claim.channel,
+    };
+    Ok(Some((channel, claim.lease, record)))
 }
 
-impl Holder<'_> {
+impl<'a> Holder<'a> {
+    fn new(session: &'a mut Session, (channel, secret, record): Claimed) -> Self {
+        Holder {
+            session,
+            channel,
+            secret,
+            record,
+            appends: 0,
+        }
+    }
+
     /// Returns none as soon as an action does not succeed.
     async fn work(&mut self) -> Option<()> {
         self.stream().await?;

@@ -12,6 +12,7 @@ use accord_raft::names::ServerName;
 use uuid::Uuid;
 
 use super::quota;
+use super::subscriptions;
 use crate::world::Common;
 
 pub const CHANNELS: usize = VISIBILITIES.len();
@@ -20,12 +21,14 @@ pub(super) const VISIBILITIES: [Visibility; 3] =
 /// The users whose memberships change. They are few, so that nodes often change the same one at once.
 pub(super) const USERS: [&str; 3] = ["u0", "u1", "u2"];
 
-/// Creates all channels, also those with a quota. Their ids are fixed, so several nodes may call this at once.
+/// Creates the subscriptions and all channels. Their ids are fixed, so several nodes may call this at once.
 pub async fn create_channels(common: &Common, node: &Node) -> Option<()> {
+    subscriptions::create(node, None).await?;
     quota::create(common, node).await?;
     let key = IdempotencyKey::parse("features").expect("letters are a key");
     let name = ServerName::parse("features").expect("letters are a name");
     let server = Uuid::from_bytes(node.create_server(name, Some(&key)).await.ok()?.id);
+    subscriptions::create(node, Some(server.into_bytes())).await?;
     let mut created = Vec::new();
     for (index, visibility) in VISIBILITIES.into_iter().enumerate() {
         let name =

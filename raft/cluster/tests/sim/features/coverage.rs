@@ -16,7 +16,7 @@ use super::history::Step;
 
 type Counter = fn(&History) -> usize;
 
-const COUNTERS: [(&str, Counter); 26] = [
+const COUNTERS: [(&str, Counter); 28] = [
     ("conditional transactions", |history| {
         let all = history.transactions.iter();
         all.filter(|it| it.outcome.is_acknowledged() && !it.transaction.conditions.is_empty())
@@ -116,6 +116,10 @@ const COUNTERS: [(&str, Counter); 26] = [
         history.leases.iter().filter(|it| it.has_input).count()
     }),
     ("reads of answers", |history| history.answer_reads.len()),
+    ("acknowledged batches", |history| {
+        history.acknowledged_batches
+    }),
+    ("repeated batches", |history| history.repeated_batches),
     ("full backups", |history| {
         history.backups.iter().filter(|it| it.is_full).count()
     }),

@@ -1,6 +1,7 @@
 //! Proves that the checks can fail: each falsification of a correct run's history must be reported.
 
 use std::process::Command;
+use std::rc::Rc;
 
 use accord_raft::QuotaExceeded;
 use accord_raft::machine::Message;
@@ -11,12 +12,15 @@ use accord_raft::machine::channel::StateSnapshot;
 use accord_raft::machine::channel::TransactRejection;
 use accord_raft::machine::channel::Transacted;
 use accord_raft::machine::directory::members::Change;
+use accord_raft::sim::Bug;
+use accord_storage::sim::Loss;
 
 use super::STAGE_MS_MAX;
 use super::check;
 use super::history::Action;
 use super::history::AppendRequest;
 use super::history::ChannelContents;
+use super::history::ChannelCopy;
 use super::history::Contents;
 use super::history::History;
 use super::history::Outcome;
@@ -25,7 +29,9 @@ use super::history::QuotaWrite;
 use super::history::Step;
 use super::history::Stream;
 use super::history::TransactionRequest;
+use super::subscriptions;
 use super::workers::AGENT;
+use crate::membership::calm_shape;
 use crate::run::storm_shape;
 use crate::world::Shape;
 use crate::world::World;
@@ -37,6 +43,8 @@ const UNUSED_POS: Pos = Pos::of(u64::MAX);
 const FULL: Outcome<u64, QuotaExceeded> = Outcome::Rejected(QuotaExceeded::StoredBytes(0));
 /// Long enough for several workers to outlive their leases.
 const STALLS_MS: u64 = 15_000;
+/// Far longer than a failover and a drain take without faults.
+const DRAIN_MS_MAX: u64 = 15_000;
 const EXERCISED: &str = "the run has used every feature";
 
 const STATE: &[Falsification] = &[
@@ -237,11 +245,29 @@ const WORKERS: &[Falsification] = &[
     }),
 ];
 
+const MIRRORS: &[Falsification] = &[
+    ("is None, but a read returns Some(Message", |history| {
+        mirrored_channel(history).messages.pop_last();
+    }),
+    ("but a read returns None", |history| {
+        let state = &mut mirrored_channel(history).state;
+        state.insert("unwritten".into(), ("1".into(), UNUSED_POS));
+    }),
+    ("it was never delivered", |history| {
+        history.comparisons[0].mirror.pop_first();
+    }),
+    ("it does not exist", |history| {
+        let restored = history.comparisons.last_mut().expect(EXERCISED);
+        restored.fresh.pop_first();
+    }),
+];
+
 #[test]
 fn every_falsified_history_is_caught() -> Result<(), String> {
     let history = history_without_faults(0)?;
     check::all(&history)?;
-    for (expected, falsify) in [STATE, MEMBERS, STREAMS, WORKERS, QUOTAS, MESSAGES].concat() {
+    let all = [STATE, MEMBERS, STREAMS, WORKERS, QUOTAS, MESSAGES, MIRRORS];
+    for (expected, falsify) in all.concat() {
         let mut falsified = history.clone();
         falsify(&mut falsified);
         let result = check::all(&falsified);
@@ -269,6 +295,50 @@ fn appends_of_stale_leases_are_caught() {
         reported.contains("is not the text of one attempt"),
         "{reported}"
     );
+}
+
+#[test]
+fn a_subscription_that_forgets_sleeping_channels_is_caught() {
+    for seed in 0..2 {
+        assert_eq!(drain_without_leader(seed, None), Ok(()), "seed {seed}");
+        let result = drain_without_leader(seed, Some(Bug::ForgottenSleepers));
+        let is_caught = (result.as_ref()).is_err_and(|it| it.contains("lacks the last message"));
+        assert!(is_caught, "seed {seed}: {result:?}");
+    }
+}
+
+/// A channel's leader dies with a backlog, and the channel sleeps when the workers return. In odd seeds, it is asleep
+/// before that death.
+fn drain_without_leader(seed: u64, bug: Option<Bug>) -> Result<(), String> {
+    let mut world = World::new(Shape {
+        channels: 1,
+        idle_ms: 400,
+        has_agenda: false,
+        ..calm_shape(seed, 3, 3, 1)
+    });
+    accord_raft::sim::plant(bug);
+    world.acknowledge(5, STAGE_MS_MAX)?;
+    let (common, mut nodes) = (Rc::clone(&world.common), world.ids());
+    let channel = super::channels::get(&common, 0);
+    for (id, node) in common.nodes.borrow().clone() {
+        let (shared, server) = (Rc::clone(&common), channel.server);
+        common.orders.borrow_mut().on_node(id, async move {
+            for scope in [None, Some(server)] {
+                subscriptions::create(&node, scope).await.unwrap();
+            }
+            subscriptions::spawn_workers(&shared, &node, &shared.features.mirrors);
+        });
+    }
+    world.acknowledge(50, STAGE_MS_MAX)?;
+    let leader = world.leader(channel.group).ok_or("no leader")?;
+    world.quieten(&nodes);
+    if seed % 2 == 1 {
+        world.until("all sleep", STAGE_MS_MAX, |it| it.is_asleep(&nodes))?;
+    }
+    world.crash(leader, Loss::Unsynced);
+    nodes.retain(|node| *node != leader);
+    world.until("the others sleep", STAGE_MS_MAX, |it| it.is_asleep(&nodes))?;
+    subscriptions::drain(&mut world, DRAIN_MS_MAX)
 }
 
 /// Runs the clients for `ms`, and then until they have used every feature.
@@ -317,6 +387,13 @@ fn completed_answer(history: &mut History) -> &mut Message {
         it.agent.as_deref() == Some(AGENT) && it.reply_to.is_some() && has_ended
     };
     messages.find(is_completed).expect(EXERCISED)
+}
+
+fn mirrored_channel(history: &mut History) -> &mut ChannelCopy {
+    let mut channels = history.comparisons[0].mirror.values_mut();
+    channels
+        .find(|it| !it.messages.is_empty())
+        .expect(EXERCISED)
 }
 
 fn is_reused(append: &AppendRequest) -> bool {

@@ -11,6 +11,7 @@ use accord_raft::QuotaExceeded;
 use accord_raft::ServerUsage;
 use accord_raft::WriteError;
 use accord_raft::machine::Message;
+use accord_raft::machine::Pos;
 use accord_raft::machine::Text;
 use accord_raft::machine::channel::ActRejection;
 use accord_raft::machine::channel::ChangeRejection;
@@ -51,6 +52,9 @@ pub(super) struct History {
     pub answer_reads: Vec<(Span, Message)>,
     /// Whether a restored node knew a lease of the original cluster, for each try.
     pub restored_leases: Vec<bool>,
+    pub acknowledged_batches: usize,
+    pub repeated_batches: usize,
+    pub comparisons: Vec<Comparison>,
     pub backups: Vec<Rc<Backup>>,
     /// The data of each node at the end of the run.
     pub final_reads: Vec<Contents>,
@@ -226,6 +230,24 @@ pub(super) enum Action {
     Complete(Option<String>),
     Retry,
     Fail,
+}
+
+/// A subscription's mirror at the end of a run, and the fresh read that it must equal.
+#[derive(Clone)]
+pub(super) struct Comparison {
+    pub source: String,
+    pub mirror: Copies,
+    pub fresh: Copies,
+}
+
+/// By the channel's id.
+pub(super) type Copies = BTreeMap<[u8; 16], ChannelCopy>;
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct ChannelCopy {
+    pub messages: BTreeMap<u64, Message>,
+    /// The value and the version of each key.
+    pub state: BTreeMap<Text, (Text, Pos)>,
 }
 
 /// All data that one node serves.

@@ -1,4 +1,4 @@
-//! Channel state, members, bans, socket appends, quotas, workers and backups, in the runs with random faults.
+//! Channel state, members, bans, socket appends, quotas, workers, subscriptions and backups, under random faults.
 //!
 //! The clients only record their requests and results in a [`History`]. At the end of a run, every node reads all
 //! data, some backups are restored into new clusters that do the same, and [`check`] judges the whole history.
@@ -11,10 +11,12 @@ mod coverage;
 mod falsified;
 mod history;
 mod members;
+mod mirror;
 mod quota;
 mod restore;
 mod state;
 mod streams;
+mod subscriptions;
 pub mod workers;
 
 use std::cell::Cell;
@@ -50,6 +52,7 @@ pub struct Features {
     history: RefCell<History>,
     /// The node that holds the lock continues the backup. Its crash releases the lock.
     backups: tokio::sync::Mutex<backups::Progress>,
+    mirrors: Rc<subscriptions::Mirrors>,
     stage: Cell<Stage>,
     have_jobs_ended: Cell<bool>,
     trial: Cell<Option<quota::Trial>>,
@@ -57,7 +60,7 @@ pub struct Features {
     bursts: Rc<()>,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     #[default]
     Faults,
@@ -66,6 +69,8 @@ enum Stage {
     Exercise,
     /// The clients are quiet, but they answer the workers' questions.
     LastJobs,
+    /// Only the subscriptions' workers are active. They make no more mistakes.
+    Drain,
     /// Each node reads all data once.
     FinalRead,
 }
@@ -78,6 +83,7 @@ pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
         tokio::task::spawn_local(workers::work(Rc::clone(common), node.clone()));
     }
     tokio::task::spawn_local(workers::finish(Rc::clone(common), node.clone()));
+    subscriptions::spawn_workers(common, node, &common.features.mirrors);
     tokio::task::spawn_local(read_finally(Rc::clone(common), node.clone()));
 }
 
@@ -126,6 +132,7 @@ fn complete_history(world: &mut World) -> Result<History, String> {
     world.until("all workers' jobs have ended", STAGE_MS_MAX, |_| {
         features.have_jobs_ended.get() && Rc::strong_count(&features.bursts) == 1
     })?;
+    subscriptions::drain(world, STAGE_MS_MAX)?;
     // A backup that ends later may hold more than the final reads.
     let backups = features.history.borrow().backups.clone();
     features.stage.set(Stage::FinalRead);
@@ -157,7 +164,7 @@ async fn send_bursts(common: Rc<Common>, node: Node) {
 async fn pause_between_bursts(common: &Common) {
     let pause_ms_max = match common.features.stage.get() {
         Stage::Faults | Stage::Healed => PAUSE_MS_MAX.max(common.shape.think_ms_max),
-        Stage::Exercise | Stage::LastJobs | Stage::FinalRead => PAUSE_MS_MAX,
+        Stage::Exercise | Stage::LastJobs | Stage::Drain | Stage::FinalRead => PAUSE_MS_MAX,
     };
     pause(1 + random() % pause_ms_max).await;
 }
@@ -166,9 +173,11 @@ async fn read_finally(common: Rc<Common>, node: Node) {
     while common.features.stage.get() != Stage::FinalRead {
         pause(POLL_MS).await;
     }
+    let source = format!("node {}", node.id());
+    subscriptions::compare(&common, &node, &common.features.mirrors, &source).await;
     let end_ms = true_ms() + BAN_COPY_MS_MAX;
     let contents = loop {
-        let contents = contents::read(&common, &node, format!("node {}", node.id())).await;
+        let contents = contents::read(&common, &node, source.clone()).await;
         if contents.ban_probes.iter().all(BanProbe::agrees) || true_ms() >= end_ms {
             break contents;
         }

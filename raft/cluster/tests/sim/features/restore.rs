@@ -28,6 +28,8 @@ use super::backups::Backup;
 use super::backups::Segment;
 use super::contents;
 use super::note;
+use super::subscriptions;
+use super::subscriptions::Mirrors;
 use super::workers;
 use crate::agents::Agent;
 use crate::clients::below;
@@ -51,6 +53,8 @@ struct Machine {
     data_dir: PathBuf,
     /// The backup to restore, after those that it depends on.
     chain: Vec<Rc<Backup>>,
+    /// They begin as copies of the original cluster's, so they hold events that the restore undoes.
+    mirrors: Rc<Mirrors>,
 }
 
 /// Stops the original cluster, restores the newest backup and some others, and records their contents.
@@ -69,12 +73,14 @@ pub(super) fn run(world: &mut World, backups: &[Rc<Backup>]) -> Result<(), Strin
         let first = IDS_PER_CLUSTER * (1 + number as u64);
         let size = if number == newest { NEWEST_NODES } else { 1 };
         let full = backups[..=number].iter().rposition(|backup| backup.is_full);
+        let mirrors = Rc::new(Mirrors::clone(&world.common.features.mirrors));
         for id in first..first + size {
             let machine = Machine {
                 id,
                 cluster: (first..first + size).collect(),
                 data_dir: folder.path().join(id.to_string()),
                 chain: backups[full.expect("the first backup is full")..=number].to_vec(),
+                mirrors: Rc::clone(&mirrors),
             };
             mount(&machine.data_dir, &Disk::default());
             let (common, started) = (Rc::clone(&world.common), Rc::clone(&started));
@@ -115,7 +121,7 @@ async fn host(
     let node = Node::start(options, Arc::new(NoSockets), Arc::new(Agent::default())).await?;
     started.borrow_mut().push(node.clone());
     let source = format!("the restore of backup {}", backup.number);
-    let mut contents = contents::read(&common, &node, source).await;
+    let mut contents = contents::read(&common, &node, source.clone()).await;
     contents.span = backup.span;
     for channel in &mut contents.channels {
         // The new cluster's own changes, such as the end of an abandoned stream, reuse the original's positions.
@@ -123,6 +129,8 @@ async fn host(
     }
     let known = workers::try_old_leases(&common, &node, backup.span).await;
     (common.features.history.borrow_mut().restored_leases).extend(known);
+    subscriptions::spawn_workers(&common, &node, &machine.mirrors);
+    subscriptions::compare(&common, &node, &machine.mirrors, &source).await;
     note(&common, format_args!("restored {}", machine.id));
     let restored = (backup, contents);
     common.features.history.borrow_mut().restores.push(restored);

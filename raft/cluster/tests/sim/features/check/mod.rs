@@ -3,6 +3,7 @@
 mod bans;
 mod members;
 mod messages;
+mod mirrors;
 mod quota;
 mod state;
 mod streams;
@@ -18,5 +19,6 @@ pub(super) fn all(history: &History) -> Result<(), String> {
     streams::check(history)?;
     workers::check(history)?;
     quota::check(history)?;
+    mirrors::check(history)?;
     messages::check(history)
 }
