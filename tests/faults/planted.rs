@@ -24,6 +24,8 @@ const TRIES: usize = 4;
 const CUT_OFF_MIN: Duration = Duration::from_secs(4);
 /// A node that is away for less misses too little to need a snapshot.
 const AWAY_MIN: Duration = Duration::from_secs(4);
+/// So short that most channels of the `subscriptions` workload hibernate before the first fault.
+const SUBSCRIPTIONS_IDLE_MS: u64 = 200;
 
 #[test]
 fn planted_loss_of_the_window_in_a_snapshot_is_caught() {
@@ -150,11 +152,10 @@ fn planted_appends_of_stale_leases_are_caught() {
 
 #[test]
 fn planted_forgetting_of_hibernating_channels_is_caught() {
-    // Episodes with `lull` have a short idle time.
     Trial {
         bug: "subscription_forgets_sleepers",
-        kinds: &[FaultKind::KillAll, FaultKind::Lull],
-        seed: 201,
+        kinds: &[FaultKind::KillAll],
+        seed: 202,
         seconds: 6,
         expected: &[Property::P50],
     }
@@ -244,7 +245,10 @@ impl Trial<'_> {
                 (workloads, 100.0)
             }
         };
+        let has_subscriptions = workloads == [Workload::Subscriptions];
         Settings {
+            idle_ms: has_subscriptions.then_some(SUBSCRIPTIONS_IDLE_MS),
+            channels_asked: has_subscriptions.then_some(1),
             workloads,
             nemesis: Nemesis::These(self.kinds.to_vec()),
             time: Duration::from_secs(self.seconds),
