@@ -10,7 +10,7 @@ use accord_jepsen::history::state::Kind;
 use accord_jepsen::nemesis::{self, FaultKind};
 use accord_jepsen::run::Verdict;
 use accord_jepsen::run::episode::{self, Episode};
-use accord_jepsen::run::settings::{Nemesis, Settings};
+use accord_jepsen::run::settings::{DOZE_MS, Nemesis, Settings};
 use accord_jepsen::workload::Workload;
 use accord_jepsen::world::NetworkKind;
 
@@ -24,8 +24,6 @@ const TRIES: usize = 4;
 const CUT_OFF_MIN: Duration = Duration::from_secs(4);
 /// A node that is away for less misses too little to need a snapshot.
 const AWAY_MIN: Duration = Duration::from_secs(4);
-/// So short that most channels of the `subscriptions` workload hibernate before the first fault.
-const SUBSCRIPTIONS_IDLE_MS: u64 = 200;
 
 #[test]
 fn planted_loss_of_the_window_in_a_snapshot_is_caught() {
@@ -152,11 +150,12 @@ fn planted_appends_of_stale_leases_are_caught() {
 
 #[test]
 fn planted_forgetting_of_hibernating_channels_is_caught() {
+    // After a slow start, few channels hibernate before the first kill. So the episode is long enough for a second.
     Trial {
         bug: "subscription_forgets_sleepers",
         kinds: &[FaultKind::KillAll],
         seed: 202,
-        seconds: 6,
+        seconds: 10,
         expected: &[Property::P50],
     }
     .is_failed(|_| true);
@@ -247,7 +246,7 @@ impl Trial<'_> {
         };
         let has_subscriptions = workloads == [Workload::Subscriptions];
         Settings {
-            idle_ms: has_subscriptions.then_some(SUBSCRIPTIONS_IDLE_MS),
+            idle_ms: has_subscriptions.then_some(DOZE_MS),
             channels_asked: has_subscriptions.then_some(1),
             workloads,
             nemesis: Nemesis::These(self.kinds.to_vec()),
