@@ -52,7 +52,7 @@ func (a *accordQueue) openQueue(clients [nodes]string, count int) (Queue, error)
 	for i := range count {
 		channel := struct{ ID string }{path.Base(a.path)}
 		if i > 0 {
-			if err := a.request(0, "POST", path.Dir(a.path), fmt.Sprintf(`{"name":"%d"}`, i), &channel); err != nil {
+			if err := a.request(0, "POST", path.Dir(a.path), fmt.Sprintf(`{"name":"channel-%d"}`, i), &channel); err != nil {
 				return nil, err
 			}
 		}
