@@ -10,11 +10,11 @@ use accord_jepsen::history::state::Kind;
 use accord_jepsen::nemesis::{self, FaultKind};
 use accord_jepsen::run::Verdict;
 use accord_jepsen::run::episode::{self, Episode};
-use accord_jepsen::run::settings::{Nemesis, Settings};
+use accord_jepsen::run::settings::{DOZE_MS, Nemesis, Settings};
 use accord_jepsen::workload::Workload;
 use accord_jepsen::world::NetworkKind;
 
-use super::{CHANGES_RATE, EPISODE_WITHIN, STATE_RATE, TURN, WORKERS_RATE};
+use super::{CHANGES_RATE, EPISODE_WITHIN, STATE_RATE, SUBSCRIPTIONS_RATE, TURN, WORKERS_RATE};
 
 /// Seeds that are tried until the bug is seen. Whether it can be depends on what clients do in the
 /// moment of a fault, which no seed decides.
@@ -137,12 +137,26 @@ fn planted_lost_updates_are_caught() {
 
 #[test]
 fn planted_appends_of_stale_leases_are_caught() {
+    // Every episode has a takeover, whatever its speed.
     Trial {
         bug: "append_unfenced",
         kinds: &[],
         seed: 191,
         seconds: 4,
         expected: &[Property::P44],
+    }
+    .is_failed_within(1, |_| true);
+}
+
+#[test]
+fn planted_forgetting_of_hibernating_channels_is_caught() {
+    // After a slow start, few channels hibernate before the first kill. So the episode is long enough for a second.
+    Trial {
+        bug: "subscription_forgets_sleepers",
+        kinds: &[FaultKind::KillAll],
+        seed: 202,
+        seconds: 10,
+        expected: &[Property::P50],
     }
     .is_failed(|_| true);
 }
@@ -175,6 +189,10 @@ struct Trial<'t> {
 impl Trial<'_> {
     /// Runs episodes that are `fit` to show the bug until one fails by an expected property.
     fn is_failed(&self, fit: impl Fn(&Settings) -> bool) {
+        self.is_failed_within(TRIES, fit);
+    }
+
+    fn is_failed_within(&self, tries: usize, fit: impl Fn(&Settings) -> bool) {
         let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
@@ -182,7 +200,7 @@ impl Trial<'_> {
             .unwrap();
         let mut seen = Vec::new();
         let episodes = (self.seed..).map(|seed| self.settings(seed)).filter(fit);
-        for settings in episodes.take(TRIES) {
+        for settings in episodes.take(tries) {
             let episode = runtime.block_on(ended(&settings));
             if let Some((kind, why)) = episode.cannot.first() {
                 return accord_jepsen::skip(format!("{kind}: {why}"));
@@ -195,12 +213,15 @@ impl Trial<'_> {
             }
             seen.push(counts);
         }
-        panic!("{} went unnoticed under {TRIES} seeds: {seen:?}", self.bug);
+        panic!("{} went unnoticed under {tries} seeds: {seen:?}", self.bug);
     }
 
     fn settings(&self, seed: u64) -> Settings {
         // Only the workloads that the expected properties check.
         let (workloads, rate) = match self.expected[0] {
+            property if property >= Property::P48 => {
+                (vec![Workload::Subscriptions], SUBSCRIPTIONS_RATE)
+            }
             property if property >= Property::P43 => (vec![Workload::Workers], WORKERS_RATE),
             property if property >= Property::P32 => {
                 let kinds = [Kind::Register, Kind::Bank];
@@ -217,12 +238,16 @@ impl Trial<'_> {
                             | Workload::State(_)
                             | Workload::Quota
                             | Workload::Workers
+                            | Workload::Subscriptions
                     )
                 });
                 (workloads, 100.0)
             }
         };
+        let has_subscriptions = workloads == [Workload::Subscriptions];
         Settings {
+            idle_ms: has_subscriptions.then_some(DOZE_MS),
+            channels_asked: has_subscriptions.then_some(1),
             workloads,
             nemesis: Nemesis::These(self.kinds.to_vec()),
             time: Duration::from_secs(self.seconds),
