@@ -267,7 +267,9 @@ async def test_a_backend_acts_for_a_user(guarded, user, server, public, monkeypa
 
     for_ada = AsyncAccord(guarded.urls, token=KEY, username=ada.name)
     async with for_ada, for_ada.watch_my_channels() as mine:
-        async with (await for_ada.channel(server, "plans")).stream() as stream:
+        own = await for_ada.channel(server, "plans")
+        await own.mark_read()
+        async with own.stream() as stream:
             await stream.write("c")
         await reaches(mine, plans, head=3, unread=0)
         direct = await for_ada.direct(server, ["bea", "cyd"])
@@ -294,6 +296,7 @@ async def test_clients_without_a_token_act_for_their_name(cluster):
         async with ada.watch_my_channels() as mine:
             await (await same(nobody, plans)).send("hello", username=name)
             await reaches(mine, plans, unread=1)
+            await plans.mark_read()
             await plans.send("hello")
             await reaches(mine, plans, head=2, unread=0)
 

@@ -67,8 +67,10 @@ class Http:
     async def get(self, path: str) -> httpx.Response:
         return await self._request("GET", path, None, {}, None)
 
-    async def get_all_pages(self, path: str) -> list[Json]:
-        return await self.get_pages(with_query(path, limit=PAGE_ITEMS), None)
+    async def get_all_pages(self, path: str, limit: int | None = None) -> list[Json]:
+        return await self.get_pages(
+            with_query(path, limit=min(limit or PAGE_ITEMS, PAGE_ITEMS)), limit
+        )
 
     async def get_pages(self, first: str, limit: int | None) -> list[Json]:
         """Follows the links from the first page until there are `limit` items."""

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager
 
 from ._errors import AccordError, UnavailableError
-from ._http import PAGE_ITEMS, Http, needs_route, with_query
+from ._http import Http, needs_route, with_query
 from ._models import Membership
 from ._retry import Retry
 from ._wire import connect, receive
@@ -39,9 +39,8 @@ class User:
     async def channels(
         self, username: str | None = None, limit: int | None = None
     ) -> list[Membership]:
-        first = with_query(self.path(_MY_CHANNELS, username), limit=PAGE_ITEMS)
         with needs_members():
-            items = await self._http.get_pages(first, limit)
+            items = await self._http.get_all_pages(self.path(_MY_CHANNELS, username), limit)
         return [Membership.from_json(item) for item in items]
 
     async def check_supported(self) -> None:
