@@ -49,15 +49,22 @@ pub async fn look(context: &Arc<Context>, ending: &Ending, seed: u64) {
 
 /// Erases all removed text, so that the final reads show whether erasure removed anything else.
 async fn erase(context: &Context, requests: &Requests, within: Duration, seed: u64) {
+    let request = || async {
+        let mut rng = Rng::new(seed);
+        requests.persist(&Request::erase(), &mut rng).await;
+    };
     let erasing = async {
-        requests
-            .persist(&Request::erase(), &mut Rng::new(seed))
-            .await;
+        request().await;
         let status = Request::get("/api/cluster".to_owned());
         let is_done = || async {
             let response = requests.send(context.nodes()[0], &status).await.ok();
             let body = response.and_then(|response| response.json::<Value>().ok());
-            body.is_some_and(|body| body["erasures_pending"] == 0)
+            let body = body.unwrap_or_default();
+            // Retention may have trimmed another workload's channel since the request.
+            if body["nodes_erasing"] == 0 && body["erasures_pending"] != 0 {
+                request().await;
+            }
+            body["erasures_pending"] == 0
         };
         eventually(within, is_done).await
     };
