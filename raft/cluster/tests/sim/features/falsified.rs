@@ -45,6 +45,7 @@ const FULL: Outcome<u64, QuotaExceeded> = Outcome::Rejected(QuotaExceeded::Store
 const STALLS_MS: u64 = 15_000;
 /// Far longer than a failover and a drain take without faults.
 const DRAIN_MS_MAX: u64 = 15_000;
+const LAST_POSTS_MS: u64 = 100;
 const EXERCISED: &str = "the run has used every feature";
 
 const STATE: &[Falsification] = &[
@@ -307,7 +308,7 @@ fn a_subscription_that_forgets_sleeping_channels_is_caught() {
     }
 }
 
-/// A channel's leader dies with a backlog, and the channel sleeps when the workers return. In odd seeds, it is asleep
+/// A channel's leader dies with a backlog, and the channel sleeps when the workers start. In odd seeds, it is asleep
 /// before that death.
 fn drain_without_leader(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     let mut world = World::new(Shape {
@@ -320,24 +321,29 @@ fn drain_without_leader(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     world.acknowledge(5, STAGE_MS_MAX)?;
     let (common, mut nodes) = (Rc::clone(&world.common), world.ids());
     let channel = super::channels::get(&common, 0);
-    for (id, node) in common.nodes.borrow().clone() {
-        let (shared, server) = (Rc::clone(&common), channel.server);
-        common.orders.borrow_mut().on_node(id, async move {
-            for scope in [None, Some(server)] {
-                subscriptions::create(&node, scope).await.unwrap();
-            }
-            subscriptions::spawn_workers(&shared, &node, &shared.features.mirrors);
-        });
-    }
-    world.acknowledge(50, STAGE_MS_MAX)?;
+    let (node, server) = (common.nodes.borrow()[&1].clone(), channel.server);
+    common.orders.borrow_mut().on_node(1, async move {
+        for scope in [None, Some(server)] {
+            subscriptions::create(&node, scope).await.unwrap();
+        }
+    });
+    world.acknowledge(200, STAGE_MS_MAX)?;
     let leader = world.leader(channel.group).ok_or("no leader")?;
     world.quieten(&nodes);
+    // A post that ends under the next leader would queue the channel there.
+    world.pass(LAST_POSTS_MS)?;
     if seed % 2 == 1 {
         world.until("all sleep", STAGE_MS_MAX, |it| it.is_asleep(&nodes))?;
     }
     world.crash(leader, Loss::Unsynced);
     nodes.retain(|node| *node != leader);
     world.until("the others sleep", STAGE_MS_MAX, |it| it.is_asleep(&nodes))?;
+    for (id, node) in common.nodes.borrow().clone() {
+        let shared = Rc::clone(&common);
+        common.orders.borrow_mut().on_node(id, async move {
+            subscriptions::spawn_workers(&shared, &node, &shared.features.mirrors);
+        });
+    }
     subscriptions::drain(&mut world, DRAIN_MS_MAX)
 }
 
