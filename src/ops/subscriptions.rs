@@ -69,8 +69,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const LEASE_MS: RangeInclusive<u64> = 100..=3_600_000;
 const DELAY_MS: RangeInclusive<u32> = 0..=3_600_000;
 const EVENTS: RangeInclusive<usize> = 1..=10_000;
-/// Each receipt is a write to its channel.
-const RECEIPTS_MAX: usize = 1_000;
+/// Each receipt is a write to its channel, and this many fit a request's body.
+const RECEIPTS_MAX: usize = 500;
 
 /// The name of a subscription in its scope.
 #[derive(Clone, Debug)]
@@ -90,6 +90,9 @@ pub struct Definition {
     #[serde(alias = "channels")]
     channel: Option<serde::de::IgnoredAny>,
     server: Option<Uuid>,
+    scope: Option<String>,
+    /// A likely typo, which would remove the filter.
+    r#type: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -112,8 +115,7 @@ pub async fn list(app: &App, scope: Scope) -> Result<Vec<Subscription>, Problem>
 pub async fn find_current(app: &App, named: &Named) -> Result<Subscription, Problem> {
     let mut all = list(app, named.scope).await?.into_iter();
     all.find(|it| it.name == named.name).ok_or_else(|| {
-        let detail = "There is no such subscription here. Create it with PUT, or check its scope: those of the cluster \
-                      are under /api/subscriptions, and others under their server.";
+        let detail = "There is no such subscription in this scope. The cluster and each server have their own.";
         Problem::new(kind::UNKNOWN, detail)
     })
 }
@@ -124,8 +126,7 @@ pub async fn define(
     named: &Named,
     definition: Definition,
 ) -> Result<Subscription, Problem> {
-    push::check_name(&named.name)
-        .map_err(|reason| Problem::bad_request(format!("A subscription's name {reason}.")))?;
+    check_name(named)?;
     let server = server_of(named.scope);
     let (has_history, selection) = definition.parse(app, server)?;
     check_rights(app, caller, named.scope, &selection).await?;
@@ -137,6 +138,7 @@ pub async fn define(
 
 /// Deletes a subscription. Deleting an unknown one succeeds.
 pub async fn delete(app: &App, named: &Named) -> Result<(), Problem> {
+    check_name(named)?;
     let all = list(app, named.scope).await?;
     if all.iter().any(|it| it.name == named.name) {
         let deleted = app
@@ -239,6 +241,11 @@ pub async fn give_back(
     Ok(())
 }
 
+fn check_name(named: &Named) -> Result<(), Problem> {
+    push::check_name(&named.name)
+        .map_err(|reason| Problem::bad_request(format!("A subscription's name {reason}.")))
+}
+
 async fn require_level(app: &App) -> Result<(), Problem> {
     let checked = app.node.require_level(SUBSCRIPTIONS_LEVEL).await;
     checked.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
@@ -312,14 +319,20 @@ impl Definition {
                 "does not exist: name an \"endpoint\" of cluster.toml",
             ));
         }
-        if self
-            .server
-            .is_some_and(|it| Some(it.into_bytes()) != server)
-        {
-            return Err(invalid(
-                "server",
+        if self.r#type.is_some() {
+            return Err(invalid("type", "does not exist: list the \"types\""));
+        }
+        let differs = |field| {
+            Err(invalid(
+                field,
                 "differs from the path, which decides the scope",
-            ));
+            ))
+        };
+        if (self.server).is_some_and(|it| Some(it.into_bytes()) != server) {
+            return differs("server");
+        }
+        if (self.scope).is_some_and(|it| it != scope_name(server)) {
+            return differs("scope");
         }
         if self.channel.is_some() {
             return Err(invalid(
@@ -370,6 +383,10 @@ fn parse_types(names: &[String]) -> Result<EventTypes, Problem> {
         })
     };
     names.iter().map(parse).collect()
+}
+
+pub fn scope_name(server: Option<Id>) -> &'static str {
+    server.map_or("cluster", |_| "server")
 }
 
 fn server_of(scope: Scope) -> Option<Id> {

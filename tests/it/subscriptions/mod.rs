@@ -86,7 +86,9 @@ impl Worker {
         }
         let pulled = wait_until("a batch", SOON * 2, || async {
             let batches = self.try_pull(request.clone()).await;
-            Some(batches).filter(|it| !it.is_empty()).ok_or("none")
+            Some(batches)
+                .filter(|it| !it.is_empty())
+                .ok_or("none".to_owned())
         });
         pulled.await.unwrap()
     }
@@ -321,6 +323,38 @@ fn a_stalled_subscription_gets_a_gap_and_a_new_one_starts_afresh() {
 }
 
 #[test]
+fn a_backfill_has_one_snapshot_of_the_state() {
+    run(180, async {
+        let cluster = own_cluster(1).await;
+        let room = room(&cluster.api(1)).await;
+        room.post(&["1", "2", "3"]).await;
+        // The channel forgets the oldest of this many deletions.
+        for round in 0..17 {
+            let keys = Vec::from_iter((0..128).map(|key| format!("{round}-{key}")));
+            let set: BTreeMap<_, _> = keys.iter().map(|key| (key, 1)).collect();
+            for body in [
+                json!({ "username": "ann", "set": set }),
+                json!({ "username": "ann", "delete": keys }),
+            ] {
+                room.send("POST", "/state", body).await;
+            }
+        }
+        let path = in_server(&room.channel, "w");
+        let worker = Worker::create(&room.api, &path, json!({ "from": "start" })).await;
+        let mut snapshots = 0;
+        while worker.ok("GET", "", Value::Null).await["channels_behind"] != 0 || snapshots == 0 {
+            let batches = worker.try_pull(json!({ "events_max": 1 })).await;
+            let events = batches
+                .iter()
+                .flat_map(|it| it["events"].as_array().unwrap());
+            snapshots += events.filter(|it| it["snapshot"] == true).count();
+            worker.ack(&batches).await;
+        }
+        assert_eq!(snapshots, 1);
+    });
+}
+
+#[test]
 fn bad_requests_name_their_cause_and_change_nothing() {
     run(120, async {
         let cluster = own_cluster(1).await;
@@ -341,6 +375,8 @@ fn bad_requests_name_their_cause_and_change_nothing() {
             (json!({ "url": "http://127.0.0.1:1/" }), 400, "url"),
             (json!({ "channel": room.channel.channel }), 400, "channel"),
             (json!({ "server": NOBODY }), 400, "server"),
+            (json!({ "scope": "cluster" }), 400, "scope"),
+            (json!({ "type": ["message"] }), 400, "types"),
         ] {
             worker.refused(("PUT", ""), body, status, cause).await;
         }
@@ -362,9 +398,10 @@ fn bad_requests_name_their_cause_and_change_nothing() {
                 .refused(("POST", action), json!({}), 400, "receipts")
                 .await;
         }
-        worker
-            .refused(("PUT", "X"), json!({}), 400, "lower-case")
-            .await;
+        for method in ["PUT", "DELETE"] {
+            (worker.refused((method, "X"), Value::Null, 400, "lower-case")).await;
+        }
+        (worker.refused(("PUT", "?from=start"), json!({}), 400, "body")).await;
         // A client can send back what it has read.
         worker.ok("PUT", "", before.clone()).await;
         assert_eq!(worker.wait_behind(0).await, before);

@@ -22,6 +22,8 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// The bounds of the delay before a channel that could not be read is tried again.
 const STALL_MIN: Duration = Duration::from_millis(25);
 const STALL_MAX: Duration = Duration::from_secs(3);
+/// The number of stalls from which a channel must pass a probe before each turn, so that no worker waits for it.
+const PROBED_STALLS: u32 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -50,6 +52,8 @@ pub(crate) struct Turn {
     pub(crate) failures: u32,
     /// The number of consecutive turns in which it could not be read.
     pub(crate) stalls: u32,
+    /// Whether this turn only checks that the channel can be read again.
+    pub(crate) is_probe: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +66,7 @@ pub(crate) enum TurnEnd {
     /// This node has nothing to deliver.
     Empty,
     Stalled,
+    ProbePassed,
     /// The response had no room for the batch.
     Unused,
 }
@@ -92,6 +97,9 @@ struct Entry {
     /// Whether the channel was added again since its turn began.
     has_news: bool,
     is_deleted: bool,
+    /// Whether its last turn was for its deletion.
+    has_sent_deletion: bool,
+    has_passed_probe: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,6 +161,8 @@ impl Queue {
                     stalls: 0,
                     has_news: false,
                     is_deleted,
+                    has_sent_deletion: false,
+                    has_passed_probe: false,
                 };
                 self.entries.insert(group, entry);
                 self.make_ready(group, false);
@@ -187,13 +197,14 @@ impl Queue {
         if entry.failures > 0 && !is_first {
             return None;
         }
-        entry.has_news = false;
+        (entry.has_news, entry.has_sent_deletion) = (false, entry.is_deleted);
         let turn = Turn {
             group,
             lease,
             is_deleted: entry.is_deleted,
             failures: entry.failures,
             stalls: entry.stalls,
+            is_probe: entry.stalls >= PROBED_STALLS && !entry.has_passed_probe,
         };
         self.last_server = Some(server);
         self.set_state(group, State::Reading { lease });
@@ -211,7 +222,7 @@ impl Queue {
                 until,
                 next_since_ms,
             } => {
-                entry.stalls = 0;
+                (entry.stalls, entry.has_passed_probe) = (0, false);
                 let state = State::Leased {
                     lease,
                     until,
@@ -222,9 +233,13 @@ impl Queue {
             TurnEnd::Empty if entry.has_news => self.make_ready(group, false),
             TurnEnd::Empty => self.remove(group),
             TurnEnd::Stalled => {
-                entry.stalls = entry.stalls.saturating_add(1);
+                (entry.stalls, entry.has_passed_probe) = (entry.stalls.saturating_add(1), false);
                 let until = now + backoff(STALL_MIN, STALL_MAX, turn.stalls);
                 self.set_state(group, State::Delayed { until });
+            }
+            TurnEnd::ProbePassed => {
+                entry.has_passed_probe = true;
+                self.make_ready(group, true);
             }
             TurnEnd::Unused => self.make_ready(group, true),
         }
@@ -259,6 +274,11 @@ impl Queue {
         let Some(entry) = entry.filter(|it| it.state.lease() == Some(lease)) else {
             return false;
         };
+        if entry.is_deleted && !entry.has_sent_deletion {
+            // The deletion is another batch, which has not failed.
+            self.make_ready(group, false);
+            return true;
+        }
         let usual = entry.failures.checked_sub(1);
         let delay = delay.or(usual.map(|it| backoff(RETRY_MIN, RETRY_MAX, it)));
         entry.failures = entry.failures.saturating_add(1);
@@ -304,14 +324,14 @@ impl Queue {
         !self.overflow.is_empty() && self.entries.len() < ENTRIES_MAX - ENTRIES_MAX / 16
     }
 
-    pub(super) fn has_overflowed(&self, group: GroupId) -> bool {
-        self.overflow.contains(group)
-    }
-
     pub(super) fn remove_overflow(&mut self, group: GroupId) {
         if self.overflow.remove(group) && self.overflow.is_empty() {
             self.overflow_since_ms = None;
         }
+    }
+
+    pub(super) fn is_leased(&self, group: GroupId, lease: u32) -> bool {
+        (self.entries.get(&group)).is_some_and(|it| it.state.lease() == Some(lease))
     }
 
     pub(super) fn has_ready(&self) -> bool {
@@ -494,6 +514,35 @@ mod tests {
         served.sort_unstable();
         assert!(served.into_iter().eq(1..=count));
         assert_eq!((queue.len(), queue.since_ms()), (0, None));
+    }
+
+    #[test]
+    fn a_channel_that_keeps_stalling_is_read_only_after_a_probe() {
+        use TurnEnd::{ProbePassed, Stalled};
+        let (mut queue, mut now) = (Queue::default(), Instant::now());
+        queue.add(behind(1, 1, Kind::Awake));
+        let probes = [Stalled, Stalled, Stalled, ProbePassed, Stalled, ProbePassed].map(|end| {
+            let turn = queue.begin_turn(1, true).unwrap();
+            queue.end_turn(turn, end, now);
+            now += STALL_MAX;
+            queue.expire(now);
+            turn.is_probe
+        });
+        assert_eq!(probes, [false, false, true, true, false, true]);
+        assert!(!lease(&mut queue, 2, now).unwrap().is_probe);
+    }
+
+    #[test]
+    fn a_deletion_inherits_no_failure() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        queue.add(behind(1, 1, Kind::Awake));
+        lease(&mut queue, 1, now).unwrap();
+        queue.add(behind(1, 1, Kind::Deleted));
+        for (number, failures) in [(1, 0), (2, 1)] {
+            assert!(queue.fail((GroupId(1), number), None, None, now));
+            let turn = lease(&mut queue, number + 1, now).unwrap();
+            assert_eq!((turn.is_deleted, turn.failures), (true, failures));
+        }
     }
 
     #[test]
