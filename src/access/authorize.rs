@@ -3,6 +3,8 @@
 //! Invariant: a caller that a private channel does not admit gets the same refusal as for a channel that does not
 //! exist. No check passes for a channel that this node does not know, because it may be a new private one.
 
+use std::borrow::Cow;
+
 use accord_raft::ReadError;
 use accord_raft::Visibility;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
@@ -14,9 +16,11 @@ use super::Caller;
 use super::Identity;
 use super::Refusal;
 use super::rights::Denial;
+use super::rights::Grant;
 use super::rights::Id;
 use super::rights::Rule;
 use super::rights::Scope;
+use super::rights::applicable_grants;
 use super::rights::effective_rights;
 use crate::config::rights::Right;
 use crate::config::rights::Rights;
@@ -53,6 +57,26 @@ impl Access {
             Scope::All | Scope::Server(_) => Ok(Some(Visibility::Public)),
         }
     }
+
+    /// Returns a user's rules for a scope. In a conversation of two, the other user's block counts as a ban.
+    pub(super) fn rules_in(
+        &self,
+        user: &Username,
+        scope: Scope,
+        visibility: Visibility,
+    ) -> Result<Vec<Rule>, ReadError> {
+        let mut rules = self.node.rules(user, scope)?;
+        if let (Scope::Channel(server, channel), Visibility::Direct) = (scope, visibility)
+            && self.node.is_blocked_in(user.as_str(), (server, channel))?
+        {
+            rules.push(Rule {
+                scope,
+                rights: 0,
+                is_banned: true,
+            });
+        }
+        Ok(rules)
+    }
 }
 
 impl Caller {
@@ -84,9 +108,13 @@ impl Caller {
         // Check this first, so that a later catch-up cannot vouch for rules that were read before it.
         let is_current =
             visibility.is_some_and(Visibility::is_public) || access.contact.is_current();
-        let rules = self.rules(access, scope)?;
+        let rules = match (self.user(), visibility) {
+            (Some(user), Some(visibility)) => access.rules_in(user, scope, visibility)?,
+            _ => self.rules(access, scope)?,
+        };
+        let grants = self.grants_in(access, &rules, scope)?;
         let as_public = || {
-            let rights = effective_rights(&self.grants, &rules, scope, Visibility::Public)?;
+            let rights = effective_rights(&grants, &rules, scope, Visibility::Public)?;
             self.demand(rights, right, scope)
         };
         match visibility {
@@ -99,10 +127,10 @@ impl Caller {
         }
         let Some(visibility) = visibility else {
             // A ban from the server is reported for a private channel too.
-            effective_rights(&self.grants, &rules, scope, Visibility::Private)?;
+            effective_rights(&grants, &rules, scope, Visibility::Private)?;
             return Err(Refusal::Hidden);
         };
-        let rights = match effective_rights(&self.grants, &rules, scope, visibility) {
+        let rights = match effective_rights(&grants, &rules, scope, visibility) {
             Err(Denial::Hidden) => self.borrowed_rights(access, &rules, scope, visibility)?,
             rights => rights?,
         };
@@ -198,7 +226,7 @@ impl Caller {
             Some(_) | None => {}
         }
         let visibility = access.visibility(scope)?.unwrap_or(Visibility::Public);
-        let rules = access.node.rules(name, scope)?;
+        let rules = access.rules_in(name, scope, visibility)?;
         let rights = match effective_rights(&[], &rules, scope, visibility) {
             // The user need not be a member, but a ban in the channel still applies.
             Err(Denial::Hidden) if self.name().is_some() => {
@@ -362,13 +390,24 @@ impl Caller {
             .ok()
             .flatten()
             .unwrap_or(Visibility::Public);
-        let without_rules = effective_rights(&self.grants, &[], scope, visibility);
+        let writes = |grants: &[Grant], rules: &[Rule]| {
+            effective_rights(grants, rules, scope, visibility)
+                .is_ok_and(|it| it.allow(Right::Write))
+        };
+        // In a server for members only, the token's right to write ends with the membership.
+        let writes_as_member = || {
+            let as_outsider = self.grants_in(access, &[], scope);
+            as_outsider.is_ok_and(|grants| !writes(&grants, &[]))
+                && self
+                    .rules(access, scope)
+                    .is_ok_and(|rules| writes(&[], &rules))
+        };
         let grantee = match &self.identity {
             Identity::User(user) => Some(user),
             Identity::Key(_) => self.acting_as.as_ref(),
             Identity::Anonymous => None,
         };
-        grantee == Some(author) && !without_rules.is_ok_and(|rights| rights.allow(Right::Write))
+        grantee == Some(author) && (!writes(&self.grants, &[]) || writes_as_member())
     }
 
     /// A caller with a token does not get this power, although it could omit the token. An application that
@@ -392,6 +431,24 @@ impl Caller {
             .map_or(Ok(Vec::new()), |user| access.node.rules(user, scope))
     }
 
+    /// Whether the caller's rights hold in a server for members only, without a membership.
+    pub(super) fn needs_no_membership(&self, access: &Access) -> bool {
+        matches!(self.identity, Identity::Key(_))
+            || access.config.auth.is_none()
+            || self.is_anonymous_manager(access)
+    }
+
+    fn grants_in(
+        &self,
+        access: &Access,
+        rules: &[Rule],
+        scope: Scope,
+    ) -> Result<Cow<'_, [Grant]>, ReadError> {
+        applicable_grants(&self.grants, rules, scope, |server| {
+            Ok(!self.needs_no_membership(access) && access.node.is_members_only(server)?)
+        })
+    }
+
     /// Returns the rights that the caller would have in `scope` if it were public.
     pub(super) fn inherited_rights(
         &self,
@@ -400,7 +457,7 @@ impl Caller {
     ) -> Result<Rights, Refusal> {
         let rules = self.rules(access, scope)?;
         Ok(effective_rights(
-            &self.grants,
+            &self.grants_in(access, &rules, scope)?,
             &rules,
             scope,
             Visibility::Public,
@@ -416,12 +473,13 @@ impl Caller {
         scope: Scope,
         visibility: Visibility,
     ) -> Result<Rights, Refusal> {
-        let own = effective_rights(&self.grants, rules, scope, Visibility::Public);
+        let grants = self.grants_in(access, rules, scope)?;
+        let own = effective_rights(&grants, rules, scope, Visibility::Public);
         let own = own.map_err(|_| Refusal::Hidden)?.only(&MEMBER_RIGHTS);
         match self.borrowed_name(access, scope) {
             Some(name) => {
-                let rights =
-                    effective_rights(&[], &access.node.rules(name, scope)?, scope, visibility)?;
+                let rules = access.rules_in(name, scope, visibility)?;
+                let rights = effective_rights(&[], &rules, scope, visibility)?;
                 Ok(Rights(own.0 & rights.only(&MEMBER_RIGHTS).0))
             }
             None if self.is_anonymous_manager(access) => Ok(own),

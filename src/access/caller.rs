@@ -23,6 +23,8 @@ use super::token::TokenError;
 use super::trusted::KeyId;
 use crate::config::access::Level;
 use crate::config::access::Source;
+use crate::config::rights::Right;
+use crate::config::rights::Rights;
 
 /// The time that a request waits for its user's new display name to be stored.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -122,6 +124,10 @@ impl Caller {
         self.until_ms = Some(claims.until_ms);
         self.grants
             .push(Grant::new(Scope::All, auth.authenticated.rights()));
+        if auth.managers.iter().any(|it| it == claims.user.as_str()) {
+            let manage = Rights::from_iter([Right::Manage]);
+            self.grants.push(Grant::new(Scope::All, manage));
+        }
         self.grants.extend(claims.grants);
         count(access, act, LimitKey::User(claims.user)).inspect_err(|_| {
             // A rate-limited user must not use up the quota of other users at the same address.

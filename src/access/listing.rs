@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use accord_raft::Consistency;
+use accord_raft::ReadError;
 use accord_raft::Visibility;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
 use accord_raft::names::Username;
@@ -21,9 +22,28 @@ const PAGE_RELATIONS: usize = 1_000;
 
 #[derive(Debug)]
 pub enum VisibleServers {
-    /// The caller may read all servers except those from which it is banned.
-    AllExcept(BTreeSet<Id>),
+    /// The caller may read all servers, except those from which it is banned and those for members only.
+    AllExcept {
+        banned: BTreeSet<Id>,
+        /// The servers for members only that admit the caller, or `None` if all do.
+        entered: Option<BTreeSet<Id>>,
+    },
     Only(BTreeSet<Id>),
+}
+
+impl VisibleServers {
+    pub fn include(&self, access: &Access, server: Id) -> Result<bool, ReadError> {
+        Ok(match self {
+            VisibleServers::Only(servers) => servers.contains(&server),
+            VisibleServers::AllExcept { banned, entered } => {
+                !banned.contains(&server) && admits(access, entered.as_ref(), server)?
+            }
+        })
+    }
+}
+
+fn admits(access: &Access, entered: Option<&BTreeSet<Id>>, server: Id) -> Result<bool, ReadError> {
+    Ok(entered.is_none_or(|it| it.contains(&server)) || !access.node.is_members_only(server)?)
 }
 
 /// The candidates for a list of a server's channels. [`Caller::lists`] decides about each.
@@ -71,17 +91,34 @@ impl Access {
 impl Caller {
     /// Returns the servers in which the caller may read anything, by the local directory.
     pub async fn visible_servers(&self, access: &Access) -> Result<VisibleServers, Refusal> {
-        let refusal = match self.check(access, Right::Read, Scope::All) {
-            Ok(()) => return Ok(VisibleServers::AllExcept(self.banned_servers(access)?)),
-            Err(refusal) => refusal,
+        let binds = !self.needs_no_membership(access) && access.node.has_members_only()?;
+        let Err(refusal) = self.check(access, Right::Read, Scope::All) else {
+            let (grants, rules) = (
+                rights::of_outsider(&self.grants),
+                self.rules(access, Scope::All)?,
+            );
+            let as_outsider =
+                rights::effective_rights(&grants, &rules, Scope::All, Visibility::Public)?;
+            let entered = match self.user() {
+                _ if !binds || as_outsider.allow(Right::Read) => None,
+                Some(user) => {
+                    let rules = access.all_rules(user, None).await?;
+                    Some(rights::entered_servers(&self.grants, &rules))
+                }
+                None => Some(BTreeSet::new()),
+            };
+            let banned = self.banned_servers(access)?;
+            return Ok(VisibleServers::AllExcept { banned, entered });
         };
         match (refusal, self.user()) {
             (Refusal::MissingRight(..), Some(user)) => {
                 let rules = access.all_rules(user, None).await?;
-                Ok(VisibleServers::Only(rights::readable_servers(
-                    &self.grants,
-                    &rules,
-                )))
+                let entered = binds.then(|| rights::entered_servers(&self.grants, &rules));
+                let mut servers = BTreeSet::new();
+                for server in rights::readable_servers(&self.grants, &rules) {
+                    servers.extend(admits(access, entered.as_ref(), server)?.then_some(server));
+                }
+                Ok(VisibleServers::Only(servers))
             }
             (refusal, _) => Err(refusal),
         }
@@ -131,7 +168,7 @@ impl Caller {
     ) -> bool {
         let scope = Scope::Channel(server, channel);
         let admits = |user| {
-            let rules = access.node.rules(user, scope);
+            let rules = access.rules_in(user, scope, visibility);
             rules
                 .is_ok_and(|rules| rights::effective_rights(&[], &rules, scope, visibility).is_ok())
         };

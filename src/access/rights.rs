@@ -6,12 +6,16 @@
 //!
 //! A private channel inherits rights only from a manager of its server. A direct conversation inherits them only
 //! together with `impersonate`, and ignores a token that names it.
+//!
+//! In a server for members only, `read` and `write` from the configuration and the token apply only to a member.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use accord_raft::Visibility;
 pub use accord_raft::machine::directory::rules::Rule;
 pub use accord_raft::machine::directory::rules::Scope;
+use accord_raft::machine::directory::server_members::is_member_by;
 
 use crate::config::rights::Right;
 use crate::config::rights::Rights;
@@ -95,6 +99,47 @@ pub fn effective_rights(
     }
 }
 
+/// Returns the grants from the configuration and the token that apply in `scope`. It calls `is_members_only` only for
+/// a server of which the caller is not a member.
+pub fn applicable_grants<'a, E>(
+    grants: &'a [Grant],
+    rules: &[Rule],
+    scope: Scope,
+    is_members_only: impl FnOnce(Id) -> Result<bool, E>,
+) -> Result<Cow<'a, [Grant]>, E> {
+    Ok(match ids(scope).0 {
+        Some(server) if !is_member_by(rules, server) && is_members_only(server)? => {
+            Cow::Owned(of_outsider(grants))
+        }
+        Some(_) | None => Cow::Borrowed(grants),
+    })
+}
+
+/// Returns the grants that apply in a server for members only to a caller who is not a member.
+pub fn of_outsider(grants: &[Grant]) -> Vec<Grant> {
+    let withheld = Rights::from_iter([Right::Read, Right::Write]);
+    let narrow = |grant: &Grant| Grant {
+        rights: Rights(grant.rights.0 & !withheld.0),
+        ..*grant
+    };
+    grants.iter().map(narrow).collect()
+}
+
+/// Returns the servers in which a caller may read anything, if they are for members only and the caller has no right to
+/// read the whole cluster that holds there.
+pub fn entered_servers(grants: &[Grant], rules: &[Rule]) -> BTreeSet<Id> {
+    let mut servers = readable_servers(&of_outsider(grants), rules);
+    let reads_all = effective_rights(grants, rules, Scope::All, Visibility::Public)
+        .is_ok_and(|rights| rights.allow(Right::Read));
+    let readable = readable_servers(grants, rules);
+    let own = rules.iter().filter_map(|rule| match rule.scope {
+        Scope::Server(server) if rule.rights != 0 && !rule.is_banned => Some(server),
+        Scope::All | Scope::Server(_) | Scope::Channel(..) => None,
+    });
+    servers.extend(own.filter(|server| reads_all || readable.contains(server)));
+    servers
+}
+
 /// Returns the channels of `server` that a grant or a rule names.
 pub fn named_channels(grants: &[Grant], rules: &[Rule], server: Id) -> impl Iterator<Item = Id> {
     let within =
@@ -156,6 +201,7 @@ mod tests {
         claimed: &'a [(&'a str, Right)],
         stored: &'a [(&'a str, Right)],
         bans: &'a [&'a str],
+        members_only: &'a [&'a str],
     }
 
     fn includes(held: Right, right: Right) -> bool {
@@ -163,8 +209,17 @@ mod tests {
     }
 
     impl Model<'_> {
+        /// Whether a claimed right applies at `path`.
+        fn counts(&self, path: &str, held: Right) -> bool {
+            let server = path.get(..1).unwrap_or("");
+            !matches!(held, Right::Read | Right::Write)
+                || !self.members_only.contains(&server)
+                || self.stored.iter().any(|(at, _)| *at == server)
+        }
+
         fn inherits(&self, path: &str, right: Right) -> bool {
-            let mut all = self.claimed.iter().chain(self.stored);
+            let claimed = self.claimed.iter().filter(|it| self.counts(path, it.1));
+            let mut all = claimed.chain(self.stored);
             all.any(|(at, held)| path.starts_with(at) && includes(*held, right))
         }
 
@@ -180,9 +235,11 @@ mod tests {
                 }
                 Visibility::Direct => self.inherits(path, Right::Impersonate),
             };
+            let mut claimed = self.claimed.to_vec();
+            claimed.retain(|it| self.counts(path, it.1));
             inherits && self.inherits(path, right)
                 || names(self.stored)
-                || visibility == Visibility::Private && names(self.claimed)
+                || visibility == Visibility::Private && names(&claimed)
         }
 
         fn decide(&self, path: &str, visibility: Visibility, right: Right) -> Result<bool, Denial> {
@@ -228,14 +285,17 @@ mod tests {
         fn rights_and_lists_are_those_of_a_plain_model(
             granted in prop::collection::vec((prop::sample::select(&PATHS[..]), prop::sample::select(&Right::ALL[..])), 0..6),
             bans in prop::collection::vec(prop::sample::select(&PATHS[..]), 0..3),
+            members_only in prop::sample::subsequence(&["1", "2"][..], 0..=2),
         ) {
             let (claimed, stored) = granted.split_at(granted.len() / 2);
-            let model = Model { claimed, stored, bans: &bans };
+            let model = Model { claimed, stored, bans: &bans, members_only: &members_only };
+            let is_closed = |server: Id| members_only.iter().any(|it| it.as_bytes()[0] == server[0]);
             let grants: Vec<_> = claimed.iter().map(|(at, it)| Grant::new(scope(at), Rights(*it as u8))).collect();
             let rule = |at, rights, is_banned| Rule { scope: scope(at), rights, is_banned };
             let stored = stored.iter().map(|(at, it)| rule(at, *it as u8, false));
             let rules: Vec<_> = stored.chain(bans.iter().map(|at| rule(at, 0, true))).collect();
             for path in PATHS {
+                let grants = applicable_grants(&grants, &rules, scope(path), |it| Ok::<_, ()>(is_closed(it))).unwrap();
                 for visibility in Visibility::ALL.into_iter().filter(|it| it.is_public() || path.len() == 2) {
                     for right in Right::ALL {
                         let found = effective_rights(&grants, &rules, scope(path), visibility).map(|it| it.allow(right));
@@ -247,7 +307,14 @@ mod tests {
             let reads = |path: &str| model.decide(path, Visibility::Public, Right::Read) == Ok(true);
             if !reads("") {
                 let servers = PATHS.iter().filter(|path| reads(path)).map(|path| [path.as_bytes()[0]; 16]);
-                prop_assert_eq!(readable_servers(&grants, &rules), servers.collect::<BTreeSet<Id>>());
+                let (mut listed, entered) = (readable_servers(&grants, &rules), entered_servers(&grants, &rules));
+                listed.retain(|server| !is_closed(*server) || entered.contains(server));
+                prop_assert_eq!(listed, servers.collect::<BTreeSet<Id>>());
+            } else if !claimed.iter().chain(stored).any(|it| *it == ("", Right::Manage)) && !stored.contains(&("", Right::Read)) {
+                for server in &members_only {
+                    let is_listed = entered_servers(&grants, &rules).contains(&[server.as_bytes()[0]; 16]);
+                    prop_assert_eq!(is_listed, PATHS.iter().any(|path| path.starts_with(server) && reads(path)));
+                }
             }
             for server in ["1", "2"].into_iter().filter(|server| !reads(server)) {
                 let named: BTreeSet<Id> = named_channels(&grants, &rules, [server.as_bytes()[0]; 16]).collect();

@@ -93,7 +93,7 @@ pub async fn list_in_server(
         .is_err()
     {
         let visible = caller.visible_servers(&app.access).await?;
-        if !matches!(visible, VisibleServers::Only(servers) if servers.contains(&id)) {
+        if visible.include(&app.access, id) != Ok(true) {
             return Ok(json_of(&[(); 0]));
         }
     }

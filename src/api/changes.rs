@@ -55,6 +55,47 @@ impl FromRequestParts<Arc<App>> for Target {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Target, Problem> {
+        Target::read(parts, app, None).await
+    }
+}
+
+/// The target of a reaction's removal, and whether a manager removes that of another user.
+pub struct Unreaction(Target, bool);
+
+impl FromRequestParts<Arc<App>> for Unreaction {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Problem> {
+        let caller: &Caller = parts.extensions.get().expect("the guard adds the caller");
+        let scope: Scope = *parts.extensions.get().expect("the guard adds the scope");
+        let other = caller.acting_as.clone().filter(|_| {
+            caller.name().is_some()
+                && ops::server_members::is_supported(app)
+                && caller.manages(&app.access, scope)
+                // A backend that may act for the user does so, with the user's idempotency keys.
+                && !may_act(app, caller, scope)
+        });
+        let is_moderation = other.is_some();
+        Ok(Unreaction(
+            Target::read(parts, app, other).await?,
+            is_moderation,
+        ))
+    }
+}
+
+/// Whether the caller may act under the name in `?username=`.
+fn may_act(app: &App, caller: &Caller, scope: Scope) -> bool {
+    let named = caller.acting_as.as_ref();
+    named.is_some_and(|name| caller.check_name(&app.access, name, scope).is_ok())
+}
+
+impl Target {
+    /// With `moderated`, the change concerns that user, and the caller does not act under any name.
+    async fn read(
+        parts: &mut Parts,
+        app: &Arc<App>,
+        moderated: Option<Username>,
+    ) -> Result<Target, Problem> {
         let ids = ChannelIds::from_request_parts(parts, app).await?;
         let Seq(seq) = Seq::from_request_parts(parts, app).await?;
         let caller: Caller = parts
@@ -63,8 +104,12 @@ impl FromRequestParts<Arc<App>> for Target {
             .expect("the guard adds the caller");
         let scope = Scope::Channel(ids.server.into_bytes(), ids.channel.into_bytes());
         let query = Query::parse(parts.uri.query())?;
-        let username =
-            ops::post::optional_author(app, &caller, scope, query.text("username")?).await?;
+        let username = match moderated {
+            None => {
+                ops::post::optional_author(app, &caller, scope, query.text("username")?).await?
+            }
+            moderated => moderated,
+        };
         let key = extract::idempotency_key(&parts.headers)?.map(str::to_owned);
         let channel = ops::channel(app, ids.server, ids.channel).await?;
         let era = era::check(&app.node, &channel, query.text("era")?)?;
@@ -79,9 +124,7 @@ impl FromRequestParts<Arc<App>> for Target {
             key,
         })
     }
-}
 
-impl Target {
     fn actor(&self) -> Actor<'_> {
         Actor {
             caller: &self.caller,
@@ -163,11 +206,16 @@ pub async fn react(
 pub async fn unreact(
     State(app): State<Arc<App>>,
     Reaction(key): Reaction,
-    target: Target,
+    Unreaction(target, is_moderation): Unreaction,
 ) -> Result<Response, Problem> {
-    target
-        .change_without_content(&app, Action::React { key, is_on: false })
-        .await
+    let Some(user) = target.username.as_ref().filter(|_| is_moderation) else {
+        let action = Action::React { key, is_on: false };
+        return target.change_without_content(&app, action).await;
+    };
+    ops::post::charge(&app, &target.caller)?;
+    let removed =
+        ops::change::remove_reaction(&app, &target.channel, target.seq, user, &key).await?;
+    Ok(target.with_position(StatusCode::NO_CONTENT.into_response(), removed.pos))
 }
 
 /// The route's guard has charged the rate limit of appends.

@@ -9,6 +9,7 @@ use accord_raft::ReadError;
 use accord_raft::machine::directory::Object;
 use accord_raft::machine::directory::settings::Settings;
 use accord_raft::machine::directory::visibility::Listed;
+use accord_raft::machine::keyed_id;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -18,7 +19,6 @@ use axum::response::IntoResponse as _;
 use axum::response::Response;
 use percent_encoding::NON_ALPHANUMERIC;
 use percent_encoding::utf8_percent_encode;
-use serde::Deserialize;
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -35,6 +35,7 @@ use crate::json::write_json;
 use crate::ops;
 use crate::ops::app::App;
 use crate::ops::create::ChannelRequest;
+use crate::ops::create::DirectRequest;
 use crate::ops::lists::ChannelList;
 use crate::ops::objects::Fields;
 use crate::parse::query::Query;
@@ -44,18 +45,12 @@ use crate::protocol::path::ServerId;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
-#[derive(Debug, Deserialize)]
-pub struct Direct {
-    #[serde(default)]
-    users: Vec<String>,
-    agent: Option<String>,
-}
-
 /// A channel with everything that its view shows.
 struct Described {
     listed: Listed,
     settings: Settings,
     direct: Option<DirectUsers>,
+    former_users: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -67,6 +62,8 @@ struct ChannelView<'a> {
     private: bool,
     #[serde(flatten)]
     direct: Option<&'a DirectUsers>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    former_users: &'a [String],
     #[serde(flatten)]
     settings: SettingsView<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,6 +76,9 @@ pub async fn list(
     ServerId(server): ServerId,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
+    let parameters = Query::parse(query.as_deref())?;
+    let external = parameters.text("external_id")?;
+    let external = external.map(|id| keyed_id::of_external(Some(server), id).into_bytes());
     let query = PageQuery::parse(query.as_deref())?;
     let share = caller.share(Scope::Server(server.into_bytes()));
     let memory = app.node.responses().permit(share);
@@ -95,7 +95,10 @@ pub async fn list(
     let read = move |after, limit, _| {
         let (app, channels) = (app.clone(), channels.clone());
         async move {
-            let page = channels.page(after, limit).await?;
+            let page = match external {
+                Some(first_id) => channels.one(first_id)?,
+                None => channels.page(after, limit).await?,
+            };
             let mut items = Vec::with_capacity(page.items.len());
             for listed in page.items {
                 items.push(describe(&app, listed).await?);
@@ -119,10 +122,17 @@ pub async fn create(
     Json(request): Json<ChannelRequest>,
 ) -> Result<Response, Problem> {
     let key = extract::idempotency_key(&headers)?;
-    let created = Described {
-        listed: ops::create::channel(&app, &caller, server, request, key).await?,
-        settings: Settings::default(),
-        direct: None,
+    let has_settings = request.has_settings();
+    let listed = ops::create::channel(&app, &caller, server, request, key).await?;
+    let channel = Uuid::from_bytes(listed.channel.id);
+    let created = match has_settings {
+        true => find(&app, ChannelIds { server, channel }).await?,
+        false => Described {
+            listed,
+            settings: Settings::default(),
+            direct: None,
+            former_users: Vec::new(),
+        },
     };
     let view = created.view();
     Ok((Extension(ActionDetails::Id(view.id)), json_of(&view)).into_response())
@@ -132,9 +142,9 @@ pub async fn open_direct(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
     ServerId(server): ServerId,
-    Json(Direct { users, agent }): Json<Direct>,
+    Json(request): Json<DirectRequest>,
 ) -> Result<Response, Problem> {
-    let listed = ops::create::direct(&app, &caller, server, users, agent.as_deref()).await?;
+    let listed = ops::create::direct(&app, &caller, server, request).await?;
     let described = describe(&app, listed).await;
     Ok(json_of(
         &described
@@ -189,9 +199,12 @@ async fn find(app: &App, ids: ChannelIds) -> Result<Described, Problem> {
 }
 
 async fn describe(app: &App, listed: Listed) -> Result<Described, ReadError> {
+    let direct = ops::me::direct_users(app, &listed).await?;
+    let users = direct.as_ref().map_or(&[][..], |direct| &direct.users);
     Ok(Described {
         settings: app.node.settings(listed.channel.object())?,
-        direct: ops::me::direct_users(app, &listed).await?,
+        former_users: ops::members::former_users(app, &listed.channel, users)?,
+        direct,
         listed,
     })
 }
@@ -205,6 +218,7 @@ impl Described {
             server_id: Uuid::from_bytes(channel.server),
             private: !self.listed.visibility.is_public(),
             direct,
+            former_users: &self.former_users,
             settings: (&self.settings).into(),
             effective_retention: self.settings.effective_retention.map(RetentionView::from),
         }

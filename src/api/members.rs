@@ -44,7 +44,7 @@ pub struct Mark {
 
 #[derive(Debug, Default, Deserialize)]
 pub struct NewMember {
-    allow: Option<Vec<Right>>,
+    pub(super) allow: Option<Vec<Right>>,
 }
 
 pub async fn list(

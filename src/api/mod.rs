@@ -5,6 +5,7 @@
 
 pub mod agents;
 pub mod backups;
+pub mod blocks;
 pub mod changes;
 pub mod channels;
 pub mod cluster;
@@ -27,9 +28,11 @@ pub mod restrictions;
 pub mod rules;
 pub mod scheduled;
 pub mod scrub;
+pub mod server_members;
 pub mod servers;
 pub mod shares;
 pub mod state;
+mod user_list;
 pub mod web;
 pub mod work;
 

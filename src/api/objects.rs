@@ -35,6 +35,10 @@ pub(super) struct SettingsView<'a> {
     data: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     retention: Option<RetentionView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_id: Option<&'a str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    members_only: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -53,6 +57,8 @@ impl<'a> From<&'a Settings> for SettingsView<'a> {
             // The data was validated before it was stored.
             data: data.and_then(|data| serde_json::from_str(data).ok()),
             retention: settings.retention.map(RetentionView::from),
+            external_id: settings.external_id.as_deref(),
+            members_only: settings.is_members_only,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The routes that read one message, a thread, or the results of a search.
+//! The routes that read one message, its reactions, a thread, or the results of a search.
 
 use std::hash::BuildHasher as _;
 use std::hash::BuildHasherDefault;
@@ -13,9 +13,13 @@ use accord_raft::ReadMemory;
 use accord_raft::Share;
 use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
+use accord_raft::machine::channel::ChangeKind;
+use accord_raft::machine::directory::USERNAME_BYTES_MAX;
+use accord_raft::names::ReactionKey;
 use axum::extract::FromRequestParts;
 use axum::extract::State;
 use axum::http::HeaderValue;
+use axum::http::Uri;
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -26,6 +30,8 @@ use super::add_position;
 use super::json;
 use super::link_next;
 use super::shares;
+use super::user_list::UserPage;
+use super::user_list::UserView;
 use crate::access::Caller;
 use crate::delivery::encode;
 use crate::delivery::encode::MessageView;
@@ -35,6 +41,7 @@ use crate::parse::query::Query;
 use crate::parse::query::QueryError;
 use crate::protocol::era;
 use crate::protocol::path::ChannelIds;
+use crate::protocol::path::Reaction;
 use crate::protocol::path::Seq;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
@@ -213,6 +220,39 @@ pub async fn replies(
     Ok(reading.respond(&app, found, &route, |next| {
         format!("after={next}&limit={limit}")
     }))
+}
+
+/// Lists the users who have reacted to a message with one key.
+pub async fn reactions(
+    State(app): State<Arc<App>>,
+    Seq(seq): Seq,
+    Reaction(key): Reaction,
+    uri: Uri,
+    reading: Reading,
+) -> Result<Response, Problem> {
+    let page = UserPage::parse(&reading.query, &uri)?;
+    if page.after.len() > USERNAME_BYTES_MAX {
+        return Err(Problem::bad_request(
+            "The parameter \"cursor\" must come from the Link header of a page.",
+        ));
+    }
+    let query = accord_raft::Query::Reactions {
+        seq,
+        key: ReactionKey::parse(&key)?.as_str().to_owned(),
+        after: page.after.to_owned(),
+        limit: page.wanted(),
+    };
+    ops::server_members::require_level(&app).await?;
+    let (found, memory) = reading.run(&app, query).await?;
+    ops::read::check_retained(&found.extent, seq)?;
+    let names = found.changes.iter().filter_map(|it| match &it.kind {
+        ChangeKind::Reaction { username, .. } => Some(&**username),
+        _ => None,
+    });
+    let names: Vec<&str> = names.collect();
+    let mut response = page.respond(&app, &names, |_| Ok(Some(UserView::default())))?;
+    shares::keep(&mut response, memory);
+    Ok(response)
 }
 
 pub async fn search(State(app): State<Arc<App>>, reading: Reading) -> Result<Response, Problem> {

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use accord_raft::Consistency;
-use accord_raft::machine::directory::members::Relation;
+use accord_raft::ReadError;
 use accord_raft::machine::directory::rules::List;
 use accord_raft::names::Username;
 use axum::Extension;
@@ -11,15 +10,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::Uri;
 use axum::response::Response;
-use percent_encoding::NON_ALPHANUMERIC;
-use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
-use serde::Serialize;
 
 use super::extract::Json;
-use super::json_of;
-use super::link_next;
-use super::paging::ITEMS_MAX;
+use super::user_list::UserPage;
+use super::user_list::UserView;
 use crate::access::Caller;
 use crate::access::audit::ActionDetails;
 use crate::access::rights::Scope;
@@ -35,18 +30,6 @@ use crate::protocol::problem::Subject;
 #[derive(Debug, Deserialize)]
 pub struct GrantRequest {
     allow: Vec<Right>,
-}
-
-#[derive(Debug, Serialize)]
-struct View<'a> {
-    username: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    display_name: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    allow: Option<Vec<Right>>,
-    /// Set only for a member.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    banned: bool,
 }
 
 pub async fn grants(
@@ -67,12 +50,13 @@ pub async fn bans(
 
 pub async fn grant(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     Extension(scope): Extension<Scope>,
     User(user): User,
     Json(granted): Json<GrantRequest>,
 ) -> (Extension<ActionDetails>, Result<StatusCode, Problem>) {
     let rights = Rights::from_iter(granted.allow);
-    let changed = ops::rules::grant(&app, &user, scope, rights).await;
+    let changed = ops::rules::grant(&app, &caller, &user, scope, rights).await;
     (
         Extension(ActionDetails::Allow(rights.named())),
         changed.map(no_content),
@@ -81,10 +65,11 @@ pub async fn grant(
 
 pub async fn revoke(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     Extension(scope): Extension<Scope>,
     User(user): User,
 ) -> Result<StatusCode, Problem> {
-    ops::rules::grant(&app, &user, scope, Rights::default())
+    ops::rules::grant(&app, &caller, &user, scope, Rights::default())
         .await
         .map(no_content)
 }
@@ -127,57 +112,45 @@ pub(super) async fn page(
     uri: &Uri,
 ) -> Result<Response, Problem> {
     let query = Query::parse(uri.query())?;
-    let limit = query.number("limit", 1..=ITEMS_MAX)?.unwrap_or(ITEMS_MAX);
-    let (after, consistency) = (
-        query.text("cursor")?.unwrap_or_default(),
-        query.consistency()?,
-    );
+    let page = UserPage::parse(&query, uri)?;
     ops::rules::require_scope(app, scope).await?;
+    // The members of a server are the users with a grant in it.
+    let stored = match (list, scope) {
+        (List::Members, Scope::Server(_)) => List::Grants,
+        _ => list,
+    };
     let users = app
         .node
-        .listed(list, scope, consistency, after, limit + 1)
-        .await;
-    let of_read = |error| Problem::of_read(error, Subject::Server);
-    let users = users.map_err(of_read)?;
-    let views = users.iter().take(limit).map(|(username, value)| {
-        let relation = match (list, scope) {
-            (List::Members, Scope::Channel(server, channel)) => app
-                .node
-                .relation(&Username::parse_subject(username)?, (server, channel))
-                .map_err(of_read)?,
-            _ => Relation::default(),
-        };
-        let rights = if list == List::Grants {
-            *value
-        } else {
-            relation.rights
-        };
-        Ok(View {
-            username,
-            display_name: app.hub.names.of(username),
-            allow: (rights != 0).then(|| Rights(rights).named()),
-            banned: relation.is_banned,
-        })
-    });
-    let mut response = json_of(&views.collect::<Result<Vec<_>, Problem>>()?);
-    if users.len() > limit {
-        let cursor = utf8_percent_encode(&users[limit - 1].0, NON_ALPHANUMERIC);
-        let stale = if consistency == Consistency::Stale {
-            "&consistency=stale"
-        } else {
-            ""
-        };
-        let named = query
-            .text("username")?
-            .map(|name| format!("&username={}", utf8_percent_encode(name, NON_ALPHANUMERIC)));
-        link_next(
-            &mut response,
-            uri.path(),
-            &format!(
-                "cursor={cursor}&limit={limit}{stale}{}",
-                named.unwrap_or_default()
-            ),
-        );
-    }
-    Ok(response)
+        .listed(stored, scope, page.consistency, page.after, page.wanted());
+    let users = users.await.map_err(read_failed)?;
+    let names: Vec<_> = users.iter().map(|(name, _)| name.as_str()).collect();
+    page.respond(app, &names, |name| view(app, list, scope, name))
+}
+
+/// Returns `None` for a user whom a removal from the server has taken off the list.
+fn view(app: &App, list: List, scope: Scope, name: &str) -> Result<Option<UserView>, Problem> {
+    let user = Username::parse_subject(name)?;
+    let (is_listed, rights, is_banned) = match (list, scope) {
+        (List::Bans, _) => (true, 0, false),
+        (List::Members, Scope::Channel(server, channel)) => {
+            let relation = app.node.relation(&user, (server, channel));
+            let relation = relation.map_err(read_failed)?;
+            let is_member = relation.member.is_some() && !relation.is_former();
+            (is_member, relation.rights, relation.is_banned)
+        }
+        (List::Grants | List::Members, _) => {
+            let rules = app.node.rules(&user, scope).map_err(read_failed)?;
+            let rule = rules.iter().find(|rule| rule.scope == scope);
+            let (rights, is_banned) = rule.map_or((0, false), |it| (it.rights, it.is_banned));
+            (rights != 0, rights, is_banned && list == List::Members)
+        }
+    };
+    Ok(is_listed.then(|| UserView {
+        allow: (rights != 0).then(|| Rights(rights).named()),
+        banned: is_banned,
+    }))
+}
+
+fn read_failed(error: ReadError) -> Problem {
+    Problem::of_read(error, Subject::Server)
 }

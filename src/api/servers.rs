@@ -8,6 +8,7 @@ use accord_raft::Server;
 use accord_raft::machine::directory::Object;
 use accord_raft::machine::directory::quotas::Quota;
 use accord_raft::machine::directory::settings::Settings;
+use accord_raft::machine::keyed_id;
 use axum::Extension;
 use axum::extract::RawQuery;
 use axum::extract::State;
@@ -15,7 +16,6 @@ use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::IntoResponse as _;
 use axum::response::Response;
-use serde::Deserialize;
 use serde::Serialize;
 use uuid::Uuid;
 
@@ -31,17 +31,13 @@ use crate::config::rights::Right;
 use crate::json::write_json;
 use crate::ops;
 use crate::ops::app::App;
+use crate::ops::create::ServerRequest;
 use crate::ops::lists::ChannelList;
 use crate::ops::objects::Fields;
 use crate::parse::query::Query;
 use crate::protocol::path::ServerId;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
-
-#[derive(Debug, Deserialize)]
-pub struct Create {
-    name: String,
-}
 
 #[derive(Debug, Serialize)]
 struct ServerView<'a> {
@@ -75,14 +71,20 @@ pub async fn list(
     Extension(caller): Extension<Caller>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
+    let parameters = Query::parse(query.as_deref())?;
     let query = PageQuery::parse(query.as_deref())?;
     let memory = app.node.responses().permit(caller.share(Scope::All));
     app.access.prepare_list(query.consistency).await?;
     let visible = Arc::new(caller.visible_servers(&app.access).await?);
+    let external = parameters.text("external_id")?;
+    let external = external.map(|id| keyed_id::of_external(None, id).into_bytes());
     let read = move |after, limit, _| {
         let (app, visible) = (app.clone(), visible.clone());
         async move {
-            let page = ops::lists::servers(&app, &visible, after, limit).await?;
+            let page = match external {
+                Some(first_id) => ops::lists::one_server(&app, &visible, first_id)?,
+                None => ops::lists::servers(&app, &visible, after, limit).await?,
+            };
             let mut items = Vec::with_capacity(page.items.len());
             for server in page.items {
                 let settings = app.node.settings(Object::Server(server.id))?;
@@ -104,14 +106,19 @@ pub async fn list(
 
 pub async fn create(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     headers: HeaderMap,
-    Json(create): Json<Create>,
+    Json(request): Json<ServerRequest>,
 ) -> Result<Response, Problem> {
     let key = extract::idempotency_key(&headers)?;
-    let server = ops::create::server(&app, &create.name, key).await?;
-    let settings = Settings::default();
-    let view = view(&server, &settings, Quota::default());
-    Ok((Extension(ActionDetails::Id(view.id)), json_of(&view)).into_response())
+    let has_settings = request.has_settings();
+    let server = ops::create::server(&app, &caller, request, key).await?;
+    let id = Uuid::from_bytes(server.id);
+    let response = match has_settings {
+        true => respond(&app, id).await?,
+        false => json_of(&view(&server, &Settings::default(), Quota::default())),
+    };
+    Ok((Extension(ActionDetails::Id(id)), response).into_response())
 }
 
 pub async fn show(
@@ -165,7 +172,7 @@ pub async fn usage(
     }))
 }
 
-async fn respond(app: &App, id: Uuid) -> Result<Response, Problem> {
+pub(super) async fn respond(app: &App, id: Uuid) -> Result<Response, Problem> {
     let of_read = |error| Problem::of_read(error, Subject::Server);
     let server = app.node.server(id).await.map_err(of_read)?;
     let settings = app

@@ -23,6 +23,7 @@ use super::origins::Origins;
 use super::proxies::Proxies;
 use super::rights::Right;
 use super::rights::Rights;
+use super::sign_in::SignIn;
 
 /// The validated access settings from all four sections.
 #[derive(Clone, Debug, PartialEq)]
@@ -30,6 +31,7 @@ pub struct AccessConfig {
     /// `None` disables authentication.
     pub auth: Option<Auth>,
     pub jwks: Option<Endpoint>,
+    pub sign_in: Option<SignIn>,
     /// `None` disables `Origin` checks.
     pub origins: Option<Origins>,
     /// `None` disables `Host` checks.
@@ -49,6 +51,8 @@ pub struct Auth {
     pub anonymous_manage: bool,
     /// The cluster-wide rights of every user with a valid token.
     pub authenticated: Level,
+    /// The users who have `manage` in the whole cluster.
+    pub managers: Vec<String>,
     /// Gives the right `create` to every user who may write in a whole server.
     pub writers_create: bool,
     /// Refuses a token whose user is named like an API key or an agent.
@@ -74,6 +78,11 @@ pub struct Auth {
     pub allowed_origins: Option<Vec<String>>,
     pub allowed_hosts: Option<Vec<String>>,
     pub public_metrics: bool,
+    /// The page's client id at the identity provider.
+    pub web_client_id: Option<String>,
+    pub web_scope: Option<String>,
+    /// The provider's origins besides that of the issuer.
+    pub web_provider_origins: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,6 +150,7 @@ impl Default for Auth {
             anonymous_from: Source::Anywhere,
             anonymous_manage: false,
             authenticated: Level::None,
+            managers: Vec::new(),
             writers_create: false,
             reserve_names: false,
             issuer: None,
@@ -161,6 +171,9 @@ impl Default for Auth {
             allowed_origins: None,
             allowed_hosts: None,
             public_metrics: true,
+            web_client_id: None,
+            web_scope: None,
+            web_provider_origins: Vec::new(),
         }
     }
 }
@@ -209,6 +222,7 @@ impl AccessConfig {
         let mut config = AccessConfig {
             auth: auth.map(Auth::check).transpose()?,
             jwks: None,
+            sign_in: None,
             origins: None,
             hosts: None,
             api_keys: check_keys(api_keys)?,
@@ -237,6 +251,7 @@ impl AccessConfig {
             return Err(invalid("auth", reason));
         }
         config.jwks = auth.jwks()?;
+        config.sign_in = SignIn::of(auth)?;
         if auth.allowed_origins.is_some() || auth.cookie.is_some() || !is_open {
             config.origins = Some(Origins::parse(
                 auth.allowed_origins.as_deref().unwrap_or_default(),
@@ -345,6 +360,14 @@ impl Auth {
             if claim.is_some_and(String::is_empty) {
                 return Err(invalid(key, "must not be empty"));
             }
+        }
+        if self
+            .managers
+            .iter()
+            .any(|it| Username::parse_subject(it).is_err())
+        {
+            let reason = "must be user names of 1 to 255 characters";
+            return Err(invalid("auth.managers", reason));
         }
         if self.hmac_second_secret_file.is_some() && self.hmac_secret_file.is_none() {
             let reason = "is needed with hmac_second_secret_file";
@@ -510,6 +533,31 @@ mod tests {
             (
                 "[auth]\nhmac_second_secret_file = 's'",
                 "auth.hmac_secret_file",
+            ),
+            ("[auth]\nmanagers = ['']", "auth.managers"),
+            (
+                "[auth]\nanonymous = 'read'\nweb_client_id = 'p'",
+                "auth.jwks_url",
+            ),
+            (
+                "[auth]\npublic_key_file = 'k'\nweb_client_id = 'p'",
+                "auth.issuer",
+            ),
+            (
+                "[auth]\npublic_key_file = 'k'\nweb_client_id = 'p'\nissuer = 'id.test'",
+                "auth.issuer",
+            ),
+            (
+                "[auth]\npublic_key_file = 'k'\nweb_scope = 'openid'",
+                "auth.web_client_id",
+            ),
+            (
+                "[auth]\npublic_key_file = 'k'\nweb_client_id = 'p'\nissuer = 'https://a'\nweb_provider_origins = ['*']",
+                "auth.web_provider_origins",
+            ),
+            (
+                "[auth]\npublic_key_file = 'k'\nweb_client_id = 'p'\nissuer = 'https://a'\nweb_scope = 'email'",
+                "auth.web_scope",
             ),
             ("[auth]\nissuer = []", "one or more strings"),
             ("[auth]\naudience = ['a', 1]", "one or more strings"),

@@ -25,6 +25,7 @@ pub mod path;
 pub mod proxies;
 pub mod rights;
 pub mod secret;
+pub mod sign_in;
 pub mod source;
 pub mod supervisor;
 pub mod tls;

@@ -201,6 +201,23 @@ pub fn submit(
     })
 }
 
+/// Removes another user's reaction. The caller has `manage` in the channel.
+pub async fn remove_reaction(
+    app: &App,
+    channel: &Arc<Channel>,
+    seq: u64,
+    user: &Username,
+    reaction: &str,
+) -> Result<ChangeReceipt, Problem> {
+    let reaction = ReactionKey::parse(reaction)?;
+    let removal = channel::RemoveReaction {
+        seq,
+        username: user.as_str(),
+        reaction: reaction.as_str(),
+    };
+    app.node.change(channel, &removal).await.map_err(problem_of)
+}
+
 /// Converts the error of a change. Repeating any change is harmless, unless it undoes a later one.
 pub fn problem_of(error: ExecuteError<ChangeRejection>) -> Problem {
     Problem::of_execute(error, RetryAdvice::Idempotent)

@@ -24,26 +24,39 @@ pub async fn servers(
     after: Option<u64>,
     limit: usize,
 ) -> Result<Page<Server>, ReadError> {
-    let banned = match visible {
-        VisibleServers::Only(ids) => return app.node.servers_among(ids, after, limit).await,
-        VisibleServers::AllExcept(banned) => banned,
-    };
+    if let VisibleServers::Only(ids) = visible {
+        return app.node.servers_among(ids, after, limit).await;
+    }
     let (mut items, mut next) = (Vec::new(), after);
     loop {
         let page = app
             .node
             .servers(Consistency::Stale, next, limit - items.len())
             .await?;
-        items.extend(
-            page.items
-                .into_iter()
-                .filter(|server| !banned.contains(&server.id)),
-        );
+        for server in page.items {
+            if visible.include(&app.access, server.id)? {
+                items.push(server);
+            }
+        }
         next = page.next;
         if next.is_none() || items.len() >= limit {
             return Ok(Page { items, next });
         }
+        tokio::task::consume_budget().await;
     }
+}
+
+/// Returns a page with the server that a creation with `first_id` would find, if it is visible.
+pub fn one_server(
+    app: &App,
+    visible: &VisibleServers,
+    first_id: [u8; 16],
+) -> Result<Page<Server>, ReadError> {
+    let items = match app.node.current_server(first_id)? {
+        Some(server) if visible.include(&app.access, server.id)? => vec![server],
+        Some(_) | None => Vec::new(),
+    };
+    Ok(Page { items, next: None })
 }
 
 /// The channels of one server that a caller may read.
@@ -65,12 +78,21 @@ impl ChannelList {
     ) -> Result<ChannelList, Problem> {
         let of_read = |error| Problem::of_read(error, Subject::Server);
         app.access.prepare_list(consistency).await?;
-        let candidates = caller
-            .channel_candidates(&app.access, server.into_bytes())
-            .await?;
+        let is_members_only = || {
+            app.node
+                .is_members_only(server.into_bytes())
+                .map_err(of_read)
+        };
+        let was_members_only = is_members_only()?;
+        let find_candidates = || caller.channel_candidates(&app.access, server.into_bytes());
+        let mut candidates = find_candidates().await?;
         // A caller that may not read the whole server does not learn whether it exists.
         if !candidates.inherited.is_empty() {
             app.node.server(server).await.map_err(of_read)?;
+            // This node may have learned of the server only now.
+            if is_members_only()? && !was_members_only {
+                candidates = find_candidates().await?;
+            }
         }
         let (server, mut unscanned) = (server.into_bytes(), Vec::new());
         for id in &candidates.named {
@@ -111,6 +133,19 @@ impl ChannelList {
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Returns a page with the channel that a creation with `first_id` would find, if the list has it.
+    pub fn one(&self, first_id: [u8; 16]) -> Result<Page<Listed>, ReadError> {
+        let ids = self.app.node.current_channel((self.server, first_id))?;
+        let ChannelCandidates {
+            inherited, named, ..
+        } = &self.candidates;
+        let found = self.app.node.listed_channel(ids)?.filter(|it| {
+            (inherited.contains(&it.visibility) || named.contains(&ids.1)) && self.is_visible(it)
+        });
+        let items = found.into_iter().collect();
+        Ok(Page { items, next: None })
     }
 
     async fn candidates_after(

@@ -7,8 +7,11 @@ use accord_raft::Consistency;
 use accord_raft::ReadError;
 use accord_raft::Share;
 use accord_raft::Visibility;
+use accord_raft::machine::directory::AdmitMember;
+use accord_raft::machine::directory::ChangeMember;
 use accord_raft::machine::directory::MEMBERS_LEVEL;
 use accord_raft::machine::directory::RuleRejection;
+use accord_raft::machine::directory::blocks::DIRECT_USERS_MAX;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::machine::directory::members::RELATIONS_MAX;
 use accord_raft::machine::directory::rules::List;
@@ -18,6 +21,7 @@ use uuid::Uuid;
 
 use super::app::App;
 use super::schedule;
+use super::server_members;
 use crate::access::Caller;
 use crate::access::Refusal;
 use crate::access::rights::Scope;
@@ -27,9 +31,6 @@ use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
-
-/// The maximum number of users in a direct conversation, including the one who opens it.
-pub const DIRECT_USERS_MAX: usize = 10;
 
 const DIRECT_CONVERSATION: Kind = Kind::new(
     "direct-conversation",
@@ -100,16 +101,13 @@ impl<'a> Members<'a> {
             rights = rights | Rights::from_iter([Right::Read, Right::Write]);
         }
         if allow.is_some_and(|allow| allow != rights || allow == Rights::default()) {
-            return Err(Problem::bad_request(
-                "Adding a member cannot apply the field \"allow\"; nothing was written. Use PUT …/grants/USER, \
-                 which also adds the member.",
-            ));
+            return Err(cannot_apply_allow());
         }
         if self.visibility == Visibility::Private && !gains_rights {
             return Ok(());
         }
         let head = self.head().await?;
-        self.change(user, Change::Join { head }).await
+        self.admit(caller, user, Change::Join { head }).await
     }
 
     /// Removes a member. Anyone may leave.
@@ -129,13 +127,19 @@ impl<'a> Members<'a> {
     }
 
     /// Replaces a user's granted rights.
-    pub async fn grant(&self, user: &Username, rights: u8) -> Result<(), Problem> {
+    pub async fn grant(&self, caller: &Caller, user: &Username, rights: u8) -> Result<(), Problem> {
         if self.visibility == Visibility::Direct {
             return Err(fixed_users());
         }
         // A grant must not depend on the channel's replicas. Without them, all its messages count as unread.
         let head = self.head().await.unwrap_or(0);
-        self.change(user, Change::Grant { rights, head }).await?;
+        match rights {
+            0 => self.change(user, Change::Grant { rights, head }).await?,
+            _ => {
+                self.admit(caller, user, Change::Grant { rights, head })
+                    .await?
+            }
+        }
         match (self.visibility, rights) {
             (Visibility::Private, 0) => self.expel(user).await,
             (Visibility::Private, _) => self.app.node.spread_directory().await,
@@ -208,6 +212,24 @@ impl<'a> Members<'a> {
     async fn expel(&self, user: &Username) {
         self.app.node.spread_directory().await;
         schedule::cancel_all_of(self.app, &self.channel, user).await;
+    }
+
+    /// Makes a change that may add the user to the channel.
+    async fn admit(&self, caller: &Caller, user: &Username, change: Change) -> Result<(), Problem> {
+        let (app, channel) = (self.app, (self.channel.server, self.channel.id));
+        let admission = server_members::admission(app, caller, channel.0, self.visibility);
+        let Some(admission) = admission.filter(|_| server_members::is_supported(app)) else {
+            return self.change(user, change).await;
+        };
+        let user = user.as_str();
+        let change = ChangeMember {
+            user,
+            channel,
+            change,
+        };
+        let operation = AdmitMember { change, admission };
+        let admitted = app.node.change_directory(&operation).await;
+        admitted.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))
     }
 
     async fn change(&self, user: &Username, change: Change) -> Result<(), Problem> {
@@ -285,6 +307,35 @@ pub async fn direct_users(app: &App, channel: &Channel) -> Result<Vec<String>, R
         DIRECT_USERS_MAX,
     );
     Ok(users.await?.into_iter().map(|(user, _)| user).collect())
+}
+
+/// Returns those of a direct conversation's users who have been removed from its server.
+pub fn former_users(
+    app: &App,
+    channel: &Channel,
+    users: &[String],
+) -> Result<Vec<String>, ReadError> {
+    let mut former = Vec::new();
+    for user in users
+        .iter()
+        .filter_map(|it| Username::parse_subject(it).ok())
+    {
+        if app
+            .node
+            .relation(&user, (channel.server, channel.id))?
+            .is_former()
+        {
+            former.push(user.as_str().to_owned());
+        }
+    }
+    Ok(former)
+}
+
+pub(super) fn cannot_apply_allow() -> Problem {
+    Problem::bad_request(
+        "Adding a member cannot apply the field \"allow\"; nothing was written. Use PUT …/grants/USER, \
+         which also adds the member.",
+    )
 }
 
 pub(super) fn too_many_channels() -> Problem {

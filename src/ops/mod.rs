@@ -6,11 +6,13 @@
 
 pub mod agents;
 pub mod app;
+pub mod blocks;
 pub mod calls;
 pub mod change;
 pub mod create;
 pub mod drain;
 pub mod heartbeats;
+pub mod invites;
 pub mod jobs;
 pub mod lists;
 pub mod marks;
@@ -25,6 +27,7 @@ pub mod read;
 pub mod reloads;
 pub mod rules;
 pub mod schedule;
+pub mod server_members;
 pub mod signal;
 pub mod state;
 pub mod subscribe;

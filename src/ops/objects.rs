@@ -10,6 +10,7 @@ use accord_raft::machine::directory::Object;
 use accord_raft::machine::directory::Patch;
 use accord_raft::machine::directory::Update;
 use accord_raft::machine::directory::UpdateRejection;
+use accord_raft::machine::directory::UpdateWithMembersOnly;
 use accord_raft::machine::directory::UpdateWithQuota;
 use accord_raft::machine::directory::settings::DATA_BYTES_MAX;
 use accord_raft::machine::directory::settings::Retention;
@@ -17,6 +18,7 @@ use accord_raft::machine::directory::settings::TOPIC_CHARS_MAX;
 use accord_raft::names::ChannelName;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::ServerName;
+use axum::http::StatusCode;
 use serde::Deserialize;
 use serde::Deserializer;
 use serde_json::value::RawValue;
@@ -25,6 +27,7 @@ use super::app::App;
 use super::post;
 use super::quota;
 use super::quota::LIMIT_MAX;
+use super::server_members;
 use crate::access::Caller;
 use crate::parse::data::parse_data;
 use crate::protocol::problem::Problem;
@@ -44,6 +47,8 @@ pub struct Fields {
     retention: Option<Option<serde_json::Value>>,
     #[serde(default, deserialize_with = "present")]
     quota: Option<Option<serde_json::Value>>,
+    members_only: Option<bool>,
+    external_id: Option<String>,
 }
 
 impl Fields {
@@ -88,16 +93,29 @@ pub async fn update(
         Some(field) => quota::to_write(app, caller, object, field).await?,
         None => None,
     };
+    let members_only = members_only_to_write(app, object, fields.members_only).await?;
+    if let Some(external_id) = &fields.external_id {
+        check_external_id(app, object, external_id).await?;
+    }
     if is_dry_run {
         let preview = super::read::preview_retention(app, object, update.patch.retention);
         return preview.await.map(Some);
     }
-    let updated = match quota {
-        Some(quota) => {
+    let updated = match (quota, members_only) {
+        (quota, Some(is_members_only)) => {
+            let update = Box::new(update);
+            let operation = UpdateWithMembersOnly {
+                update,
+                quota,
+                is_members_only,
+            };
+            Box::pin(update_members_only(app, &operation)).await
+        }
+        (Some(quota), None) => {
             let operation = UpdateWithQuota { update, quota };
             Box::pin(app.node.update_with_quota(&operation)).await
         }
-        None => app.node.update(&update).await,
+        (None, None) => app.node.update(&update).await,
     };
     updated.map(|()| None).map_err(|error| match error {
         ExecuteError::Rejected(UpdateRejection::NotFound) => not_found(object),
@@ -116,6 +134,52 @@ pub async fn delete(app: &App, object: Object, key: Option<&str>) -> Result<(), 
         ExecuteError::Rejected(DeleteRejection::NotFound) => not_found(object),
         ExecuteError::Write(error) => Problem::of_write(error, advice(key.as_ref())),
     })
+}
+
+/// Returns the value of `members_only` that an update must write. False describes a channel too, and any server below
+/// feature level 11.
+async fn members_only_to_write(
+    app: &App,
+    object: Object,
+    field: Option<bool>,
+) -> Result<Option<bool>, Problem> {
+    match (object, field) {
+        (Object::Channel(..), Some(true)) => Err(Problem::bad_request(
+            "The field \"members_only\" applies only to a server.",
+        )),
+        (Object::Channel(..), _) | (_, None) => Ok(None),
+        (_, Some(is_on)) => match server_members::require_level(app).await {
+            Err(problem) if !is_on && problem.status() == StatusCode::NOT_IMPLEMENTED => Ok(None),
+            supported => supported.map(|()| field),
+        },
+    }
+}
+
+async fn update_members_only(
+    app: &App,
+    operation: &UpdateWithMembersOnly<'_>,
+) -> Result<(), ExecuteError<UpdateRejection>> {
+    app.node.change_directory(operation).await?;
+    if operation.quota.is_some() {
+        app.node.enforce_quota(operation.update.object.id()).await?;
+    }
+    app.node.spread_directory().await;
+    Ok(())
+}
+
+/// Lets a client send back the external id that it read.
+async fn check_external_id(app: &App, object: Object, given: &str) -> Result<(), Problem> {
+    super::rules::require_scope(app, object.scope()).await?;
+    let settings = app
+        .node
+        .settings(object)
+        .map_err(server_members::read_failed)?;
+    match settings.external_id.as_deref() == Some(given) {
+        true => Ok(()),
+        false => Err(Problem::bad_request(
+            "The field \"external_id\" is set at creation, and cannot change; nothing was written.",
+        )),
+    }
 }
 
 fn not_found(object: Object) -> Problem {

@@ -82,7 +82,7 @@ pub async fn check_thread(
 }
 
 /// Checks that the message `seq` exists and is not trimmed.
-fn check_retained(extent: &Extent, seq: u64) -> Result<(), Problem> {
+pub fn check_retained(extent: &Extent, seq: u64) -> Result<(), Problem> {
     match seq {
         _ if seq == 0 || seq > extent.pos.seq => Err(unknown_message()),
         _ if seq < extent.oldest => Err(Problem::trimmed(extent.oldest)),

@@ -32,6 +32,7 @@ pub(super) const TOO_MANY_RULES: Kind = Kind::new(
 /// Replaces a user's granted rights in a scope. An empty set revokes them.
 pub async fn grant(
     app: &App,
+    caller: &Caller,
     user: &Username,
     scope: Scope,
     rights: Rights,
@@ -55,7 +56,7 @@ pub async fn grant(
     }
     match members_of(app, scope).await? {
         Some(members) if app.node.feature_level() >= MEMBERS_LEVEL => {
-            members.grant(user, rights.0).await
+            members.grant(caller, user, rights.0).await
         }
         Some(_) | None => change(app, user, scope, Change::Grant(rights.0)).await,
     }
@@ -76,6 +77,7 @@ pub async fn ban(
         .filter(|it| it.visibility == Visibility::Direct)
     {
         direct.check_block(caller, user).await?;
+        Box::pin(super::blocks::follow_ban(app, caller, user, is_banned)).await?;
     }
     change(app, user, scope, Change::Ban(is_banned)).await?;
     if hidden.is_some() {
@@ -126,7 +128,12 @@ pub async fn require_scope(app: &App, scope: Scope) -> Result<(), Problem> {
     }
 }
 
-async fn change(app: &App, user: &Username, scope: Scope, change: Change) -> Result<(), Problem> {
+pub(super) async fn change(
+    app: &App,
+    user: &Username,
+    scope: Scope,
+    change: Change,
+) -> Result<(), Problem> {
     require_scope(app, scope).await?;
     if user.is_long() {
         members::require_level(app).await?;

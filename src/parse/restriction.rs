@@ -17,6 +17,7 @@ pub enum Restriction {
     /// An HTTP precondition that no write supports.
     Precondition,
     Members,
+    MembersOnly,
     Private,
     /// `quota`, or one of its sizes outside of it.
     Quota,
@@ -29,7 +30,7 @@ pub enum Restriction {
     Users,
 }
 
-const NAMES: [(&str, Restriction); 32] = [
+const NAMES: [(&str, Restriction); 34] = [
     ("allow", Restriction::Allow),
     ("banned", Restriction::Banned),
     ("channel", Restriction::Scope),
@@ -42,6 +43,7 @@ const NAMES: [(&str, Restriction); 32] = [
     ("max_age_ms", Restriction::RetentionLimit),
     ("max_messages", Restriction::RetentionLimit),
     ("members", Restriction::Members),
+    ("members_only", Restriction::MembersOnly),
     ("private", Restriction::Private),
     ("quota", Restriction::Quota),
     ("retention", Restriction::Retention),
@@ -64,6 +66,7 @@ const NAMES: [(&str, Restriction); 32] = [
     ("ifMatch", Restriction::IfMatch),
     ("maxAgeMs", Restriction::RetentionLimit),
     ("maxMessages", Restriction::RetentionLimit),
+    ("membersOnly", Restriction::MembersOnly),
 ];
 
 /// The part of a request that holds a restriction.
@@ -114,7 +117,7 @@ impl Misplaced {
         use Restriction::*;
         match (self.restriction, &self.value) {
             (_, Value::Null) => true,
-            (Banned | Direct | DryRun | Private, Value::Bool(is_set)) => !is_set,
+            (Banned | Direct | DryRun | MembersOnly | Private, Value::Bool(is_set)) => !is_set,
             (Members | Users, Value::Array(names)) => names.is_empty(),
             (If, Value::Object(conditions)) => conditions.is_empty(),
             _ => false,
@@ -153,6 +156,7 @@ impl Restriction {
             Members => {
                 "Name members in the body that creates a channel, or use PUT …/members/USER."
             }
+            MembersOnly => "Set \"members_only\" in the body that creates or updates a server.",
             Private => "Only the body that creates a channel decides whether it is private.",
             Quota => "Set \"quota\" in the body of a PATCH of the server.",
             Retention | RetentionLimit => {

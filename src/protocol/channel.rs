@@ -26,7 +26,7 @@ pub struct MembershipView {
 #[derive(Debug, Serialize)]
 pub struct DirectUsers {
     direct: bool,
-    users: Vec<String>,
+    pub users: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -103,6 +103,18 @@ impl<S: Send + Sync> FromRequestParts<S> for ChannelId {
     }
 }
 
+/// The `{invite}` path parameter.
+#[derive(Clone, Copy, Debug)]
+pub struct InviteId(pub Uuid);
+
+impl<S: Send + Sync> FromRequestParts<S> for InviteId {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+        Ok(InviteId(path_id(parts, state, "invite").await?))
+    }
+}
+
 /// The `{user}` path parameter.
 #[derive(Debug)]
 pub struct User(pub Username);

@@ -76,6 +76,8 @@ pub enum Need {
     Create,
     /// Requires `read`. The operation decides who may add and remove which member.
     Member,
+    /// Like `List`, for a change to the caller's own memberships or blocks. The operation decides.
+    Own,
     /// Requires `manage`. In a direct conversation it admits its users, and the operation decides.
     Manage,
     /// Requires `work`, or an anonymous client to which `anonymous_manage` applies.
@@ -91,6 +93,11 @@ impl Need {
             self,
             Need::Operate | Need::Administer | Need::Delete | Need::Create | Need::Manage
         )
+    }
+
+    /// Whether the route changes a user's memberships or blocks.
+    pub fn changes_relations(self) -> bool {
+        matches!(self, Need::Member | Need::Own)
     }
 }
 
@@ -130,7 +137,7 @@ pub async fn guard(
     let manages = need.is_administrative() && !method.is_safe();
     // Removing a reaction is routine, and would crowd the audit log.
     let deletes = method == Method::DELETE && !uri.path().contains("/reactions/");
-    let administers = admitted.is_ok() && (manages || deletes || need == Need::Member);
+    let administers = admitted.is_ok() && (manages || deletes || need.changes_relations());
     let respond = async move {
         let (mut response, caller) = match admitted {
             Ok(_counted) => {
@@ -231,8 +238,7 @@ async fn admit(
                 .await?
         }
     }
-    caller.claims_import = caller.name().is_some()
-        && !head.method.is_safe()
+    caller.claims_import = !head.method.is_safe()
         && (head.headers.get("accord-import")).is_some_and(|value| value == "true");
     let scope = path::scope(head).await?;
     head.extensions.insert(scope);
@@ -287,7 +293,7 @@ async fn authorize(
     match (need, head.method.is_safe()) {
         // Do not wait for the directory: operators need these routes on a partitioned node.
         (Need::Monitor | Need::Operate, true) => {}
-        (need, false) if need.is_administrative() || need == Need::Member => {
+        (need, false) if need.is_administrative() || need.changes_relations() => {
             caller.catch_up(access, true).await?
         }
         _ => caller.catch_up(access, false).await?,
@@ -300,10 +306,10 @@ async fn authorize(
     let right = match need {
         Need::Nothing | Need::Lease => return Ok(()),
         Need::Monitor if matches!(caller.identity, Identity::Key(_)) => return Ok(()),
-        Need::List if caller.user().is_some() => {
+        Need::List | Need::Own if caller.user().is_some() => {
             return Ok(caller.require_admissible(access, scope).await?);
         }
-        Need::List | Need::Read | Need::Stream | Need::Member => Right::Read,
+        Need::List | Need::Read | Need::Stream | Need::Member | Need::Own => Right::Read,
         Need::Socket if scope == Scope::All => {
             return Ok(caller.require_admissible(access, scope).await?);
         }

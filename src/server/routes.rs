@@ -15,6 +15,7 @@ use super::guard::Need;
 use super::memory;
 use crate::api::agents;
 use crate::api::backups;
+use crate::api::blocks;
 use crate::api::changes;
 use crate::api::channels;
 use crate::api::cluster;
@@ -35,6 +36,7 @@ use crate::api::restrictions::Takes::{AllowImport, Author, DryRun, Era, IfMatch,
 use crate::api::rules;
 use crate::api::scheduled;
 use crate::api::scrub;
+use crate::api::server_members;
 use crate::api::servers;
 use crate::api::state;
 use crate::api::web;
@@ -82,12 +84,22 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/agents", Need::List, agents::list, &[])
         .add(Method::POST, "/api/agents/{name}/claim", Need::Work, work::claim, &[Json])
         .add(Method::GET, "/api/me/channels", Need::List, members::my_channels, &[])
+        .add(Method::GET, "/api/me/blocks", Need::List, blocks::list, &[])
+        .add(Method::PUT, "/api/me/blocks/{user}", Need::Own, blocks::block, &[User])
+        .add(Method::DELETE, "/api/me/blocks/{user}", Need::Own, blocks::unblock, &[User])
+        .add(Method::POST, "/api/invites/accept", Need::Own, server_members::accept_invite, &[Json, User])
         .add(Method::GET, "/api/servers", Need::List, servers::list, &[])
         .add(Method::POST, "/api/servers", Need::Operate, servers::create, &[Json])
         .add(Method::GET, "/api/servers/{server}", Need::List, servers::show, &[])
         .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json, DryRun])
         .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[])
         .add(Method::GET, "/api/servers/{server}/usage", Need::Operate, servers::usage, &[])
+        .add(Method::GET, "/api/servers/{server}/members", Need::Read, server_members::list, &[])
+        .add(Method::PUT, "/api/servers/{server}/members/{user}", Need::Administer, server_members::add, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}/members/{user}", Need::Own, server_members::remove, &[User])
+        .add(Method::GET, "/api/servers/{server}/invites", Need::Administer, server_members::invites, &[])
+        .add(Method::POST, "/api/servers/{server}/invites", Need::Administer, server_members::create_invite, &[Json])
+        .add(Method::DELETE, "/api/servers/{server}/invites/{invite}", Need::Administer, server_members::delete_invite, &[])
         .add(Method::GET, "/api/servers/{server}/agents", Need::List, agents::list_in_server, &[])
         .add(Method::GET, "/api/servers/{server}/agents/{name}", Need::Administer, agents::show, &[])
         .add(Method::PUT, "/api/servers/{server}/agents/{name}", Need::Administer, agents::define, &[Json])
@@ -109,6 +121,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::PATCH, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::edit, &[Json, User, Era])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::delete, &[User, Era])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}/replies", Need::Read, reads::replies, &[])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Read, reads::reactions, &[])
         .add(Method::PUT, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::react, &[User, Era])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::unreact, &[User, Era])
         .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/append", Need::Append, changes::append, &[Json, User, Era])
@@ -165,7 +178,7 @@ impl Routes<'_> {
     ) -> Self {
         let Routes(app, router) = self;
         let writes_directory = method != Method::GET
-            && (need.is_administrative() || need == Need::Member || path.ends_with("/direct"));
+            && (need.is_administrative() || need.changes_relations() || path.ends_with("/direct"));
         let mut route = on(method, handler);
         let inputs = Inputs::new(path, takes);
         if method != Method::GET && !inputs.has(Json) {

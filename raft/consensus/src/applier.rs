@@ -434,6 +434,13 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
                 | Undrain(_)
                 | Replace(_)
                 | RecordBackup(_)
+                | AddToServer(_)
+                | CreateInvite(_)
+                | AcceptInvite(_)
+                | SetBlock(directory::SetBlock { is_on: true, .. })
+                | CreateServerWith(_)
+                | CreateAdmitting(_)
+                | AdmitMember(_)
         )
     };
     Batch::read(batch).is_ok_and(|batch| {

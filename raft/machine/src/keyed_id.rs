@@ -37,6 +37,12 @@ pub fn of_own_channel(server: Uuid, caller: &str, key: &IdempotencyKey) -> Uuid 
     id(&[b"accord own channel ", server.as_bytes(), &names])
 }
 
+/// Derives the id of a server from its external id, or with `server` that of one of its channels.
+pub fn of_external(server: Option<Uuid>, external_id: &str) -> Uuid {
+    let names = codec::encode(&(server.map(Uuid::into_bytes), external_id));
+    id(&[b"accord external ", &names])
+}
+
 /// Derives the id of the direct conversation of these users.
 pub fn of_direct(server: Uuid, users: &BTreeSet<&str>) -> Uuid {
     id(&[b"accord direct ", server.as_bytes(), &codec::encode(users)])

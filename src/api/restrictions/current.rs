@@ -41,12 +41,15 @@ pub(super) async fn matches(
         // `*` requires that the target exists, and only a PUT creates its target.
         (R::IfMatch, _) => value == "*" && head.method != Method::PUT,
         (R::Username, _) if user.is_some_and(|user| value == user.as_str()) => true,
-        (R::Username, Target::Relation | Target::Ban) => value == path_user(head).await?.as_str(),
+        (R::Username, Target::Relation | Target::Ban | Target::Block) => {
+            value == path_user(head).await?.as_str()
+        }
         (R::Scope, _) => value == id_in(scope, given.name).as_str(),
         (R::Private | R::Direct, Target::Direct) => value == true,
         (R::Private, Target::Object) => value == (visibility()? != Some(Visibility::Public)),
         (R::Direct, Target::Object) => value == (visibility()? == Some(Visibility::Direct)),
         (R::Members | R::Users, Target::Object) => are_members(app, scope, given).await?,
+        (R::MembersOnly, Target::Object) => value == is_members_only(app, scope)?,
         (R::Retention, Target::Object) => *value == retention(app, scope).await?,
         (R::Banned, Target::Ban) => value == (head.method == Method::PUT),
         (R::Banned, Target::Relation) => value == rule(app, head, scope).await?.1,
@@ -95,6 +98,13 @@ async fn are_members(app: &App, scope: Scope, given: &Misplaced) -> Result<bool,
     );
     let members = members.await.map_err(read_failed)?;
     Ok(members.len() == named.len() && members.iter().all(|(user, _)| named.contains(user)))
+}
+
+fn is_members_only(app: &App, scope: Scope) -> Result<bool, Problem> {
+    match scope {
+        Scope::Server(server) => app.node.is_members_only(server).map_err(read_failed),
+        Scope::All | Scope::Channel(..) => Ok(false),
+    }
 }
 
 async fn retention(app: &App, scope: Scope) -> Result<Value, Problem> {

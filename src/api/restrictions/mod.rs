@@ -74,6 +74,7 @@ enum Target {
     /// A grant or a membership.
     Relation,
     Ban,
+    Block,
     /// A job. Its caller has not been admitted to the channel, and must learn no current value.
     Job,
     Other,
@@ -92,6 +93,7 @@ impl Inputs {
             Some("channels") => Target::NewChannel,
             Some("direct") => Target::Direct,
             Some("{user}") if path.contains("/bans/") => Target::Ban,
+            Some("{user}") if path.contains("/blocks/") => Target::Block,
             Some("{user}") => Target::Relation,
             _ if path.contains("/jobs/{job}/") => Target::Job,
             _ => Target::Other,
@@ -145,7 +147,7 @@ impl Write {
     /// Whether the name has no meaning on this route, and so counts as an unknown field.
     fn ignores(&self, given: &Misplaced) -> bool {
         match (given.restriction, self.inputs.target) {
-            (_, Target::Relation | Target::Ban) => false,
+            (_, Target::Relation | Target::Ban | Target::Block) => false,
             (Restriction::Scope, _) => true,
             // An anonymous caller does not become the owner of a channel.
             (Restriction::Username, Target::NewChannel) => self.user().is_none(),

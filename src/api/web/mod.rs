@@ -30,7 +30,8 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 type HandlerResult = Result<Response, Problem>;
 
-/// Serves the page. Its policy allows connections to the other nodes, so that it can fail over.
+/// Serves the page. Its policy allows connections to the other nodes, so that it can fail over, and to the identity
+/// provider.
 pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
     let mut response = file(&app, app.web.page, "web/index.html", &request).await?;
     let mut policy = POLICY.to_owned();
@@ -45,6 +46,9 @@ pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerRes
     });
     for origin in &origins.collect::<BTreeSet<_>>() {
         policy.extend([" ", origin, " ", &origin.replacen("http", "ws", 1)]);
+    }
+    for origin in app.access.config.sign_in.iter().flat_map(|it| &it.origins) {
+        policy.extend([" ", origin]);
     }
     let policy = HeaderValue::try_from(policy).expect("origins are visible ASCII");
     response

@@ -15,6 +15,7 @@ use crate::access::origin::Sibling;
 use crate::api::json_of;
 use crate::config::access::Level;
 use crate::config::access::Source;
+use crate::config::sign_in::SignIn;
 use crate::net::Remote;
 use crate::ops::app::App;
 
@@ -29,6 +30,8 @@ struct Site<'a> {
     /// the page sends as a cookie.
     tokens: bool,
     cookie: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sign_in: Option<&'a SignIn>,
     docs: bool,
     /// Whether the page can kill, start, add and remove nodes.
     dev: bool,
@@ -62,6 +65,7 @@ pub async fn show(
             .auth
             .as_ref()
             .is_some_and(|auth| credential::find(&request, None, auth.cookie.as_deref()).is_some()),
+        sign_in: config.sign_in.as_ref(),
         docs: app.web.docs,
         dev: app.supervisor.is_some() && dev::is_own_page(&app, &request),
     }))

@@ -52,7 +52,7 @@ pub struct ReactOptions {
     /// The reaction: an emoji or a short word
     #[arg(value_parser = parse_key)]
     key: String,
-    /// Remove your reaction
+    /// Remove your reaction; a manager can remove another user's with --user
     #[arg(long)]
     remove: bool,
     #[command(flatten)]

@@ -10,7 +10,6 @@ use hyper::header::LINK;
 use reqwest::Method;
 use serde::Deserialize;
 use serde::Serialize;
-use serde_json::json;
 use sha2::Digest as _;
 use sha2::Sha256;
 use uuid::Uuid;
@@ -32,6 +31,12 @@ pub struct ServersOptions {
     /// Create a server with this name unless it exists, and print it
     #[arg(long, value_name = "NAME")]
     create: Option<String>,
+    /// Create it with this permanent id of your own, or find it by that id instead of its name
+    #[arg(long, value_name = "ID", requires = "create")]
+    external_id: Option<String>,
+    /// Create it for members only
+    #[arg(long, requires = "create")]
+    members_only: bool,
     /// Delete the server with this name or id, with all its channels and messages
     #[arg(long, value_name = "NAME", conflicts_with = "create")]
     delete: Option<String>,
@@ -47,6 +52,9 @@ pub struct ChannelsOptions {
     /// Create a channel with this name unless it exists, and print it
     #[arg(long, value_name = "NAME")]
     create: Option<String>,
+    /// Create it with this permanent id of your own, or find it by that id instead of its name
+    #[arg(long, value_name = "ID", requires = "create")]
+    external_id: Option<String>,
     /// Delete the channel with this name or id, with all its messages
     #[arg(long, value_name = "NAME", conflicts_with = "create")]
     delete: Option<String>,
@@ -58,7 +66,14 @@ pub struct ChannelsOptions {
 pub async fn servers(nodes: &Nodes, output: Output, options: ServersOptions) -> Result<(), Error> {
     match options.delete {
         Some(name) => List::Servers.delete(nodes, &name, options.yes).await,
-        None => List::Servers.show(nodes, output, options.create).await,
+        None => {
+            let creation = options.create.map(|name| Creation {
+                name,
+                external_id: options.external_id,
+                members_only: options.members_only,
+            });
+            List::Servers.show(nodes, output, creation).await
+        }
     }
 }
 
@@ -70,7 +85,14 @@ pub async fn channels(
     let list = List::Channels(List::Servers.resolve(nodes, &options.server).await?);
     match options.delete {
         Some(name) => list.delete(nodes, &name, options.yes).await,
-        None => list.show(nodes, output, options.create).await,
+        None => {
+            let creation = options.create.map(|name| Creation {
+                name,
+                external_id: options.external_id,
+                members_only: false,
+            });
+            list.show(nodes, output, creation).await
+        }
     }
 }
 
@@ -86,6 +108,19 @@ struct Entry {
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     server_id: Option<Uuid>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_id: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    members_only: bool,
+}
+
+#[derive(Serialize)]
+struct Creation {
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_id: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    members_only: bool,
 }
 
 impl List {
@@ -122,26 +157,45 @@ impl List {
         self,
         nodes: &Nodes,
         output: Output,
-        create: Option<String>,
+        creation: Option<Creation>,
     ) -> Result<(), Error> {
-        let Some(name) = create else {
+        let Some(mut creation) = creation else {
             let entries = self.read(nodes, None, |_| true).await?;
             return output.print(&entries, || entry_table(&entries));
         };
-        let entry = match self.find(nodes, &name, None).await? {
-            Some(entry) => entry,
-            None => self.create(nodes, &name).await?,
+        let found = match creation.external_id {
+            Some(_) => None,
+            None => self.find(nodes, &creation.name, None).await?,
         };
+        let entry = match found {
+            Some(entry) => entry,
+            None => self.create(nodes, &mut creation).await?,
+        };
+        if creation.members_only && !entry.members_only {
+            return Err(Error::Input(format!(
+                "the server {} exists, but is not for members only; `accord settings` changes that",
+                entry.id
+            )));
+        }
+        if creation.external_id.is_some() && entry.external_id != creation.external_id {
+            return Err(Error::Input(format!(
+                "the node runs a version without external ids, so the {} {} has none",
+                self.noun(),
+                entry.id
+            )));
+        }
         output.print(&entry, || entry_table(std::slice::from_ref(&entry)))
     }
 
-    async fn create(self, nodes: &Nodes, name: &str) -> Result<Entry, Error> {
+    async fn create(self, nodes: &Nodes, creation: &mut Creation) -> Result<Entry, Error> {
         // Send an invalid name unchanged, so that the node reports the reason.
-        let stored = ServerName::parse(name);
-        let name = stored.as_ref().map_or(name, |stored| stored.as_str());
+        if let Ok(stored) = ServerName::parse(&creation.name) {
+            stored.as_str().clone_into(&mut creation.name);
+        }
+        let name = &creation.name;
         // Every run and the Python client derive the same key, so concurrent scripts create only one entry.
         let key = HEXLOWER.encode(&Sha256::digest(format!("/{}/{name}", self.path())));
-        let request = Request::post(self.path(), &key, &json!({ "name": name }));
+        let request = Request::post(self.path(), &key, creation);
         Ok(nodes.fetch(&request).await?.into_body())
     }
 

@@ -17,6 +17,7 @@ mod input;
 mod message;
 mod nodes;
 mod output;
+mod people;
 mod progress;
 mod quota;
 mod search;
@@ -51,6 +52,14 @@ pub enum Command {
     Servers(Arguments<directory::ServersOptions>),
     /// List the channels of a server, or create or delete one.
     Channels(Arguments<directory::ChannelsOptions>),
+    /// List the members of a server, or add or remove one.
+    Members(Arguments<people::MembersOptions>),
+    /// List the invitations to a server, or create or delete one.
+    Invites(Arguments<people::InvitesOptions>),
+    /// Join a server with an invitation.
+    Join(Arguments<people::JoinOptions>),
+    /// List the users whom you block, or block or unblock one.
+    Blocks(Arguments<people::BlocksOptions>),
     /// Show or change the name, topic, data and retention of a server or a channel.
     Settings(Arguments<settings::Options>),
     /// Show a server's usage and quota, or change the quota.
@@ -113,6 +122,10 @@ pub fn run(command: Command) -> ExitCode {
         Command::Restore(options) => backup::restore::run(&options),
         Command::Servers(arguments) => arguments.execute(directory::servers),
         Command::Channels(arguments) => arguments.execute(directory::channels),
+        Command::Members(arguments) => arguments.execute(people::members),
+        Command::Invites(arguments) => arguments.execute(people::invites),
+        Command::Join(arguments) => arguments.execute(people::join),
+        Command::Blocks(arguments) => arguments.execute(people::blocks),
         Command::Settings(arguments) => arguments.execute(settings::run),
         Command::Quota(arguments) => arguments.execute(quota::run),
         Command::Tail(arguments) => arguments.execute(tail::run),

@@ -47,6 +47,9 @@ pub struct Options {
     /// Remove the channel's own retention, so that the server's applies
     #[arg(long, requires = "channel", conflicts_with_all = ["max_age", "max_messages", "keep_forever"])]
     inherit_retention: bool,
+    /// Admit only the server's members, whatever rights a user's token has
+    #[arg(long, value_name = "BOOL", conflicts_with = "channel")]
+    members_only: Option<bool>,
     /// Do not ask before a retention deletes messages; only a terminal is asked
     #[arg(long)]
     yes: bool,
@@ -75,6 +78,11 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         false => Request::write(Method::PATCH, path).json(&changes),
     };
     let settings: Value = nodes.fetch(&request).await?.into_body();
+    if changes.get("members_only") == Some(&json!(true)) && settings["members_only"] != true {
+        return Err(Error::Input(
+            "the node runs a version without servers for members only".to_owned(),
+        ));
+    }
     output.print(&settings, || to_text(&settings))
 }
 
@@ -131,6 +139,7 @@ impl Options {
             ("topic", self.topic.map(Value::from)),
             ("data", self.data.and_then(|data| data.get().parse().ok())),
             ("retention", retention),
+            ("members_only", self.members_only.map(Value::from)),
         ])
     }
 }
@@ -158,7 +167,9 @@ fn to_text(settings: &Value) -> String {
         (None, Some(inherited)) => format!("{} (from the server)", retention_text(inherited)),
         _ => retention_text(&settings["retention"]),
     };
-    let rows = ["id", "name", "topic", "data"].into_iter().filter_map(row);
+    let rows = ["id", "external_id", "name", "topic", "data", "members_only"]
+        .into_iter()
+        .filter_map(row);
     table(
         ["SETTING", "VALUE"],
         rows.chain([["retention".to_owned(), retention]]),

@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::task::Context;
 use std::task::Poll;
 
 use accord_raft::Permit;
 use accord_raft::ReadError;
+use accord_raft::machine::directory::blocks;
 use accord_raft::machine::directory::members::ChannelIds;
 use accord_raft::machine::directory::members::Member;
 use accord_raft::machine::directory::members::Relation;
@@ -61,6 +63,8 @@ impl Subscription {
             memory: app.pools.joined.permit(me.caller.share(Scope::All)),
             me,
             rules: Vec::new(),
+            blocks: blocks::Counts::default(),
+            members_only: BTreeMap::new(),
             mailbox: Arc::clone(&mailbox),
             channels: BTreeMap::new(),
             connections: Vec::new(),
@@ -102,6 +106,9 @@ struct Feed {
     me: Me,
     /// The user's rules for the cluster and its servers, as of the last reload.
     rules: Vec<Rule>,
+    blocks: blocks::Counts,
+    /// For each server of the user's relations, whether it was for members only when they were compared.
+    members_only: BTreeMap<[u8; 16], bool>,
     mailbox: Arc<Mailbox>,
     channels: BTreeMap<ChannelIds, Sent>,
     memory: Permit,
@@ -135,7 +142,7 @@ impl Feed {
             return Err(Problem::new(Kind::OVERLOADED, detail));
         }
         if let Some(caller) = caller {
-            must_reload |= caller != self.me.caller || self.wider_rules()? != self.rules;
+            must_reload |= caller != self.me.caller || self.have_rules_changed()?;
             self.me.caller = caller;
         }
         for ids in departed {
@@ -192,7 +199,8 @@ impl Feed {
     }
 
     async fn reload(&mut self) -> Result<(), Problem> {
-        self.rules = self.wider_rules()?;
+        (self.rules, self.blocks) = (self.wider_rules()?, self.block_counts()?);
+        self.members_only.clear();
         let mut missing: BTreeSet<_> = self.channels.keys().copied().collect();
         let mut after = None;
         loop {
@@ -223,6 +231,9 @@ impl Feed {
     async fn apply(&mut self, relations: Vec<(ChannelIds, Relation)>) -> Result<(), Problem> {
         let mut unsent = Vec::new();
         for (ids, relation) in relations {
+            if let Entry::Vacant(unknown) = self.members_only.entry(ids.0) {
+                unknown.insert(self.app.node.is_members_only(ids.0).map_err(read_failed)?);
+            }
             let member = match self.me.member(&self.app, ids, relation) {
                 Ok(member) => member,
                 // The membership has not ended. The watchers hold back its heads.
@@ -312,6 +323,27 @@ impl Feed {
             return Err(Problem::new(Kind::OVERLOADED, detail));
         }
         Ok(())
+    }
+
+    /// Whether anything has changed that decides about memberships besides their own relations.
+    fn have_rules_changed(&self) -> Result<bool, Problem> {
+        for (server, was_on) in &self.members_only {
+            if self
+                .app
+                .node
+                .is_members_only(*server)
+                .map_err(read_failed)?
+                != *was_on
+            {
+                return Ok(true);
+            }
+        }
+        Ok(self.wider_rules()? != self.rules || self.block_counts()? != self.blocks)
+    }
+
+    fn block_counts(&self) -> Result<blocks::Counts, Problem> {
+        let counts = self.app.node.block_counts(self.me.user.as_str());
+        counts.map_err(read_failed)
     }
 
     fn wider_rules(&self) -> Result<Vec<Rule>, Problem> {

@@ -94,6 +94,15 @@ impl Me {
         (server, channel): ChannelIds,
         relation: Relation,
     ) -> Result<Option<Member>, Refusal> {
+        // No message brings back a conversation that the user has left, if it has a user whom they block.
+        if relation.member.is_some_and(|it| it.left_at.is_some())
+            && (relation.is_former()
+                || app
+                    .node
+                    .blocks_any_in(self.user.as_str(), (server, channel))?)
+        {
+            return Ok(None);
+        }
         if relation.member.is_some() {
             let scope = Scope::Channel(server, channel);
             // The user's ban comes first, because a feed keeps the membership after `NoContact`.

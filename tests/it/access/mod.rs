@@ -10,6 +10,7 @@ mod limits;
 mod multiplex;
 mod origins;
 mod outbound;
+mod people;
 mod private;
 mod provider;
 mod quotas;

@@ -31,8 +31,15 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE /api/dev/nodes/{node}", "{}", "~username"),
     ("POST /api/dev/nodes/{node}/kill", "{}", "~username"),
     ("POST /api/dev/nodes/{node}/start", "{}", "~username"),
-    ("POST /api/servers", r#"{"name":"new"}"#, "~username"),
-    ("PATCH S", r#"{"name":"new"}"#, "retention quota ?dry_run ~username"),
+    ("PUT /api/me/blocks/{user}", "{}", ""),
+    ("DELETE /api/me/blocks/{user}", "{}", ""),
+    ("POST /api/invites/accept", r#"{"code":"new"}"#, ""),
+    ("POST /api/servers", r#"{"name":"new"}"#, "members_only ~username"),
+    ("PATCH S", r#"{"name":"new"}"#, "retention quota members_only ?dry_run ~username"),
+    ("PUT S/members/{user}", "{}", ""),
+    ("DELETE S/members/{user}", "{}", ""),
+    ("POST S/invites", "{}", "~username"),
+    ("DELETE S/invites/{invite}", "{}", "~username"),
     ("DELETE S", "{}", "~username"),
     ("POST S/channels", r#"{"name":"new"}"#, "private members"),
     ("POST S/direct", r#"{"users":["bea"]}"#, "users ~private ~direct"),
@@ -92,7 +99,9 @@ const FRAMES: &[(&str, &str)] = &[
 const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api base began cluster_id data delete end entries groups id index \
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
     Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
-    system_prompt triggers until usage wait_ms";
+    system_prompt triggers until usage wait_ms external_id code";
+/// The limits that only one route knows. Released programs may send these names to others, which ignore them.
+const OWN_LIMITS: [&str; 3] = ["expires_at", "uses_max", "former_users"];
 
 /// Returns each restriction with a value that differs from the current one. Capitalized names are headers.
 fn restrictions() -> serde_json::Map<String, Value> {
@@ -102,7 +111,7 @@ fn restrictions() -> serde_json::Map<String, Value> {
         "deliver_at": (now() + 3_600) * 1_000, "follows": "unknown", "if": {"a": "9.9"}, "era": "another",
         "dry_run": true, "dry-run": true, "if_match": 99, "ifMatch": 99, "server": NOBODY, "channel": NOBODY,
         "dryRun": true, "deliverAt": 7, "deliver-at": 7, "maxAgeMs": 7, "maxMessages": 7,
-        "quota": {"channels": 7_000}, "stored_bytes": 7, "write_bytes_per_second": 7,
+        "quota": {"channels": 7_000}, "members_only": true, "membersOnly": true, "stored_bytes": 7, "write_bytes_per_second": 7,
         "If-Match": "\"99\"", "If-None-Match": "*", "If-Unmodified-Since": "Sat, 01 Jan 2000 00:00:00 GMT",
         "Accord-Era": "another",
     });
@@ -164,7 +173,7 @@ fn assert_refuses(problem: &Value, name: &str, context: &str) {
 /// Returns everything that a write could have changed.
 async fn contents(api: &Api, channel: &ChannelRef) -> Vec<Value> {
     let mut found = Vec::new();
-    for path in "/api/servers /api/grants /api/bans S/channels S/grants S/bans C/grants C/bans C/members C/messages C/scheduled C/state".split(' ') {
+    for path in "/api/servers /api/grants /api/bans S/channels S/grants S/bans S/invites C/grants C/bans C/members C/messages C/scheduled C/state".split(' ') {
         let path = target(&expand(&format!("GET {path}")).1, channel).replace("?after=9", "");
         found.push(ok(api, "GET", &path, Value::Null).await);
     }
@@ -214,7 +223,7 @@ fn the_tables_list_every_write_and_every_input() {
             .flat_map(|it| it.keys().cloned());
         for name in fields.chain(parameters.map(|it| it["name"].as_str().unwrap().to_owned())) {
             let is_listed =
-                restrictions().contains_key(&name) || UNRESTRICTING.split(' ').any(|it| it == name);
+                restrictions().contains_key(&name) || OWN_LIMITS.contains(&&*name) || UNRESTRICTING.split(' ').any(|it| it == name);
             assert!(
                 is_listed,
                 "does {name} of {method} {path} restrict a write?"
@@ -324,6 +333,9 @@ fn every_route_applies_the_restrictions_that_it_lists() {
                     _ => result[cell] == *value,
                 };
                 assert!(is_applied, "{route} {cell}: {} {result}", answer.status);
+                if (*route, cell) == ("PATCH S", "members_only") {
+                    ok(&it.admin, method, &path, json!({ "members_only": false })).await;
+                }
             }
         }
     });

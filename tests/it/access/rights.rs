@@ -26,6 +26,8 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
         _ if has("/jobs/{job}/") => return None,
         _ if path.ends_with("/claim") => "work",
+        _ if has("/blocks") || has("/accept") => "a user",
+        _ if has("/invites") || has("{server}/members/") => "manage",
         "GET" if path.ends_with("/usage") || path.ends_with("{name}") => "manage",
         "GET" => "read",
         _ if has("/members/") || path.ends_with("/read") => "read",
@@ -48,6 +50,10 @@ fn needs_anonymous_manage(method: &str, path: &str) -> bool {
         "/direct",
         "{name}",
         "/claim",
+        "/invites",
+        "{invite}",
+        "/accept",
+        "/blocks/{user}",
     ]
     .iter()
     .any(|last| path.ends_with(last));
@@ -84,6 +90,7 @@ async fn channel_with_message(api: &Api) -> ChannelRef {
 /// Fills in a route's parameters. The cursor lies beyond the head, so that a stream ends.
 pub fn target(path: &str, channel: &ChannelRef) -> String {
     let filled = path
+        .replace("{server}/members/{user}", "{server}/members/bea")
         .replace("{server}", &channel.server)
         .replace("{channel}", &channel.channel)
         .replace("{seq}", "1")
@@ -93,6 +100,7 @@ pub fn target(path: &str, channel: &ChannelRef) -> String {
         .replace("{*file}", "main.js")
         .replace("{node}", "1")
         .replace("{scheduled}", NOBODY)
+        .replace("{invite}", NOBODY)
         .replace("members/{user}", "members/ada")
         .replace("{user}", "events");
     assert!(!filled.contains('{'), "{path} has an unknown parameter");
@@ -119,7 +127,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                 let body = if path.ends_with("/direct") {
                     r#"{"users":["bea"]}"#
                 } else if method.starts_with('P') {
-                    r#"{"message":"new","seq":1,"kind":"worker"}"#
+                    r#"{"message":"new","seq":1,"kind":"worker","code":""}"#
                 } else {
                     ""
                 };
@@ -146,7 +154,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                         [200, 202, 204, 400, 409].contains(&answer.status),
                         "{route}"
                     );
-                } else if manages && (path.starts_with("/api/dev/") || path.ends_with("/claim")) {
+                } else if manages && ["/api/dev/", "/claim", "/accept"].iter().any(|it| path.contains(it)) {
                     assert_eq!(answer.status, 404, "{route}");
                 } else if manages {
                     assert!((200..300).contains(&answer.status), "{route}");
@@ -204,7 +212,7 @@ fn no_route_answers_without_its_right() {
                     continue;
                 }
                 // A socket of many channels needs its rights when it joins them.
-                match [needed, "manage"].contains(right) || path == "/api/connect" {
+                match [needed, "manage"].contains(right) || path == "/api/connect" || needed == "a user" {
                     true => assert!(
                         ![401, 403].contains(&answer.status),
                         "{method} {path} with {right}"

@@ -55,6 +55,13 @@ pub enum Query {
         before: u64,
         limit: usize,
     },
+    /// The reactions with `key` to the message `seq`, as changes, of the users whose names sort after `after`.
+    Reactions {
+        seq: u64,
+        key: String,
+        after: String,
+        limit: usize,
+    },
 }
 
 /// A request for the page that follows a subscriber's cursor.
@@ -81,6 +88,7 @@ impl Query {
             | Query::Replies { .. }
             | Query::RepliesBefore { .. }
             | Query::Search { .. }
+            | Query::Reactions { .. }
             | Query::State { .. } => None,
         }
     }

@@ -293,6 +293,18 @@ pub enum CreateRejection {
     NoSuchServer,
     /// One of the first members is in too many channels.
     TooManyChannels,
+    /// The server is for members only, and one of the first members is not its member.
+    NotAMember,
+    /// One of the first members has blocked the creator.
+    Blocked,
+}
+
+/// The parts of a channel's creation that need feature level 11. See [`accord_machine::directory::CreateAdmitting`].
+#[derive(Clone, Debug)]
+pub struct Admitting<'a> {
+    pub admission: Option<accord_machine::directory::Admission<'a>>,
+    pub external_id: Option<&'a str>,
+    pub former_users: Vec<&'a str>,
 }
 
 /// The parts of a channel's creation that need feature level 8.

@@ -153,4 +153,6 @@ pub type ActError = ExecuteError<ActRejection>;
 pub enum JobsOf {
     Agent,
     AgentOrUser,
+    /// The jobs that a user has started. It selects the user's scheduled messages too.
+    User,
 }

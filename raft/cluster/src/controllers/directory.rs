@@ -31,6 +31,7 @@ pub(crate) struct Revisions {
     pub(crate) deletions: u64,
     pub(crate) placements: u64,
     pub(crate) quotas: u64,
+    pub(crate) removals: u64,
     pub(crate) roster: u64,
     pub(crate) level: u64,
 }
@@ -42,6 +43,7 @@ impl Revisions {
             deletions: deletion::count(rows)?,
             placements: moves::revision(rows)?,
             quotas: directory::quotas::revision(rows)?,
+            removals: directory::server_members::Removals::of(rows)?.last,
             roster: roster::of(rows)?.map_or(0, |roster| roster.revision),
             level: directory::level(rows)?.into(),
         })

@@ -19,6 +19,7 @@ pub(crate) mod level;
 pub(crate) mod moves;
 pub(crate) mod one_way;
 pub(crate) mod recovery;
+pub(crate) mod removals;
 pub(crate) mod repairs;
 pub(crate) mod retention;
 pub(crate) mod roster;

@@ -11,7 +11,9 @@ use accord_machine::MachineError;
 use accord_machine::ToCommand;
 use accord_machine::View;
 use accord_machine::directory;
+use accord_machine::directory::blocks;
 use accord_machine::directory::deletion;
+use accord_machine::directory::members::ChannelIds;
 use accord_machine::directory::roster;
 use accord_runtime::pause;
 use accord_storage::GroupId;
@@ -89,6 +91,19 @@ impl Groups {
             Ok(_) = stopped.wait_for(|stopped| *stopped >= count) => Ok(()),
             _ = stopping.wait_for(|stopping| *stopping) => Err(ReadError::Stopping),
         }
+    }
+
+    /// See [`blocks::is_blocked_in`]. It costs one cached read for a user whom nobody blocks.
+    ///
+    /// # Errors
+    /// Fails if the directory is not open, or cannot be read.
+    pub(crate) fn is_blocked_in(&self, user: &str, direct: ChannelIds) -> Result<bool, ReadError> {
+        let counts = blocks::Counts::of(&self.ctx.directory_rows(), user).map_err(storage_error)?;
+        if counts.received == 0 {
+            return Ok(false);
+        }
+        let replica = self.directory().open_replica().ok_or(ReadError::NoLeader)?;
+        blocks::is_blocked_in(&replica.rows, user, direct).map_err(storage_error)
     }
 
     /// Looks up a group's channel in the local copy of the directory.

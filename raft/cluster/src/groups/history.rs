@@ -174,7 +174,7 @@ impl Read<'_> {
         is_large: bool,
     ) -> Result<Messages, ReadError> {
         let turn = match self.query {
-            Query::Search { .. } => {
+            Query::Search { .. } | Query::Reactions { .. } => {
                 let turn = pools.scans.take_within(share, 1, SEARCH_WAIT_MAX);
                 turn.await.ok_or(ReadError::Busy)?
             }
@@ -196,7 +196,7 @@ impl Read<'_> {
 /// Returns the size of the texts at which the query's page ends.
 fn page_bytes_max(query: &Query) -> usize {
     match query {
-        Query::Extent | Query::State { .. } => 0,
+        Query::Extent | Query::State { .. } | Query::Reactions { .. } => 0,
         Query::Replay(replay) | Query::ReplayAfterSnapshot { replay, .. } => {
             replay.bytes_max.min(BYTES_MAX)
         }
@@ -340,6 +340,15 @@ fn run(
             let (matches, next) =
                 history.search(words, before, limit(items), work, || slice.yield_if_spent())?;
             (found.messages, found.next) = (matches, next.map(Pos::of));
+        }
+        Query::Reactions {
+            seq,
+            ref key,
+            ref after,
+            limit,
+        } => {
+            // One more than a page shows that another page follows.
+            found.changes = history.reactions(seq, key, after, limit.min(MESSAGES_MAX + 1))?;
         }
         Query::State { ref prefix, at } => {
             (found.changes, found.next) = (vec![history.state(prefix, at)?], Some(at));

@@ -21,6 +21,7 @@ use crate::controllers::leadership;
 use crate::controllers::level;
 use crate::controllers::moves;
 use crate::controllers::one_way;
+use crate::controllers::removals;
 use crate::controllers::repairs;
 use crate::controllers::retention;
 use crate::controllers::roster;
@@ -64,6 +65,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     // The content of channels.
     runner.spawn_when(agenda::run::Agenda::start(groups.clone()));
     runner.spawn_when(bans::CopyLeftBans::start(directory.clone()));
+    runner.spawn_when(removals::FinishRemovals::start(directory.clone()));
     runner.spawn_when(retention::Enforcer::start(groups.clone()));
     runner.spawn_when(deletion::stop::StopDeleted::start(directory.clone()));
     runner.spawn_when(deletion::destroy::DestroyDeleted::start(groups.clone()));

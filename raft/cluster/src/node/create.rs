@@ -2,7 +2,9 @@
 
 use accord_machine::NoRejection;
 use accord_machine::Operation;
+use accord_machine::directory::AdmissionRejection;
 use accord_machine::directory::Avoided;
+use accord_machine::directory::CreateAdmitting;
 use accord_machine::directory::CreateChannel;
 use accord_machine::directory::CreateChannelAvoiding;
 use accord_machine::directory::CreateChannelRejection;
@@ -19,6 +21,7 @@ use uuid::Uuid;
 
 use super::Node;
 use super::POLL_INTERVAL;
+use crate::api::Admitting;
 use crate::api::Channel;
 use crate::api::CreateRejection;
 use crate::api::ExecuteError;
@@ -90,8 +93,54 @@ impl Node {
         name: &ChannelName,
         new: NewChannel<'_>,
     ) -> Result<Channel, ExecuteError<CreateRejection>> {
-        use CreateWithMembersRejection as Rejection;
-        let operation = CreateWithMembers {
+        let operation = self.creation(server, name, new);
+        let _turn = self.admit_channel(&operation.channel).await?;
+        let directory = self.groups().directory();
+        let place = || self.execute_in(&directory, &operation);
+        let channel = self.once_nodes_are_known(place, convert).await?;
+        // The leader's response can arrive before this node knows of the commit.
+        let applied = directory.is_caught_up().await;
+        applied.map_err(|_| WriteError::OutcomeUnknown)?;
+        check_name(channel, name)
+    }
+
+    /// Like [`Node::create_with_members`], but checks the members. A channel with an external id may have been renamed.
+    ///
+    /// # Errors
+    /// Any [`CreateRejection`], or a [`WriteError`].
+    pub async fn create_admitting(
+        &self,
+        server: Uuid,
+        name: &ChannelName,
+        new: NewChannel<'_>,
+        admitting: Admitting<'_>,
+    ) -> Result<Channel, ExecuteError<CreateRejection>> {
+        let operation = CreateAdmitting {
+            creation: Box::new(self.creation(server, name, new)),
+            admission: admitting.admission,
+            external_id: admitting.external_id,
+            former_users: admitting.former_users,
+        };
+        let _turn = self.admit_channel(&operation.creation.channel).await?;
+        let place = || self.change_directory(&operation);
+        let channel = self.once_nodes_are_known(place, |rejection| match rejection {
+            AdmissionRejection::Creation(rejection) => convert(rejection),
+            AdmissionRejection::NotAMember => Some(CreateRejection::NotAMember),
+            AdmissionRejection::Blocked => Some(CreateRejection::Blocked),
+        });
+        match operation.external_id {
+            Some(_) => channel.await,
+            None => check_name(channel.await?, name),
+        }
+    }
+
+    fn creation<'a>(
+        &self,
+        server: Uuid,
+        name: &'a ChannelName,
+        new: NewChannel<'a>,
+    ) -> CreateWithMembers<'a> {
+        CreateWithMembers {
             channel: CreateChannel {
                 id: new.id.into_bytes(),
                 server: server.into_bytes(),
@@ -100,22 +149,7 @@ impl Node {
             avoided: standings::avoided(self.ctx()),
             visibility: new.visibility,
             members: new.members,
-        };
-        let _turn = self.admit_channel(&operation.channel).await?;
-        let directory = self.groups().directory();
-        let place = || self.execute_in(&directory, &operation);
-        let channel = self.once_nodes_are_known(place, |rejection| match rejection {
-            Rejection::Channel(CreateChannelRejection::NoSuchServer) => {
-                Some(CreateRejection::NoSuchServer)
-            }
-            Rejection::Channel(CreateChannelRejection::NoNodes) => None,
-            Rejection::TooManyChannels => Some(CreateRejection::TooManyChannels),
-        });
-        let channel = channel.await?;
-        // The leader's response can arrive before this node knows of the commit.
-        let applied = directory.is_caught_up().await;
-        applied.map_err(|_| WriteError::OutcomeUnknown)?;
-        check_name(channel, name)
+        }
     }
 
     /// Repeats a creation until the first leader has recorded the nodes in the directory. `convert` returns
@@ -151,6 +185,18 @@ impl Node {
         }
         let operation = CreateChannelAvoiding { channel, avoided };
         self.execute_in(&directory, &operation).await
+    }
+}
+
+/// Returns `None` if the directory does not know the nodes yet.
+fn convert(rejection: CreateWithMembersRejection) -> Option<CreateRejection> {
+    use CreateWithMembersRejection as Rejection;
+    match rejection {
+        Rejection::Channel(CreateChannelRejection::NoSuchServer) => {
+            Some(CreateRejection::NoSuchServer)
+        }
+        Rejection::Channel(CreateChannelRejection::NoNodes) => None,
+        Rejection::TooManyChannels => Some(CreateRejection::TooManyChannels),
     }
 }
 

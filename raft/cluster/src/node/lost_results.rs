@@ -80,6 +80,7 @@ impl Recovery {
             | CheckedEdit(channel::Checked(channel::Edit { key: Some(_), .. }))
             | React(channel::React { key: Some(_), .. })
             | Delete(_)
+            | RemoveReaction(_)
             | Append(_)
             | CheckedAppend(_)
             | SocketAppend(_)

@@ -17,6 +17,7 @@ mod members;
 mod metrics;
 mod objects;
 pub(crate) mod peers;
+mod people;
 pub(crate) mod post;
 mod reads;
 mod ready;

@@ -45,12 +45,19 @@ impl Node {
         &self,
         operation: &UpdateWithQuota<'a>,
     ) -> ExecuteResult<UpdateWithQuota<'a>> {
-        let (directory, usage) = (self.groups().directory(), &self.services().usage);
-        let server = operation.update.object.id();
-        self.execute_in(&directory, operation).await?;
-        let applied = directory.is_caught_up().await;
-        let loaded = applied.and_then(|_| usage.load_quota(server));
-        let quota = loaded.map_err(|_| WriteError::OutcomeUnknown)?;
+        self.change_directory(operation).await?;
+        Ok(self.enforce_quota(operation.update.object.id()).await?)
+    }
+
+    /// Makes this node enforce a quota that it has just changed.
+    ///
+    /// # Errors
+    /// `OutcomeUnknown` if the directory cannot be read.
+    pub async fn enforce_quota(&self, server: [u8; 16]) -> Result<(), WriteError> {
+        let usage = &self.services().usage;
+        let quota = usage
+            .load_quota(server)
+            .map_err(|_| WriteError::OutcomeUnknown)?;
         if quota.stored_bytes.is_some() {
             // The server may be full already. If it is too large to be measured now, the reports follow.
             survey::of(usage, server).await;

@@ -99,6 +99,7 @@ impl QueryRequest {
             Query::Replies { .. }
             | Query::RepliesBefore { .. }
             | Query::Search { .. }
+            | Query::Reactions { .. }
             | Query::State { .. }
             | Query::ReplayAfterSnapshot { .. } => return Err(ReadError::NoLeader),
         };

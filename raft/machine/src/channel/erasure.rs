@@ -517,6 +517,7 @@ fn holds_or_removes_text(command: &Command<'_>) -> bool {
             | Command::Ban(_)
             | Command::CopyBans(_)
             | Command::React(_)
+            | Command::RemoveReaction(_)
             | Command::Stop(_)
             | Command::ExpireStream(_)
     )

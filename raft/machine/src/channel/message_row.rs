@@ -240,9 +240,13 @@ pub(super) fn reactions_of(
     user: &str,
 ) -> Result<Vec<String>, MachineError> {
     match view.get(Table::State, &keys::user_reactions(seq, user))? {
-        Some(row) => codec::decode_record(USER_REACTIONS_VERSION, &row).map_err(|_| DAMAGED),
+        Some(row) => decode_reactions(&row),
         None => Ok(Vec::new()),
     }
+}
+
+pub(super) fn decode_reactions(row: &[u8]) -> Result<Vec<String>, MachineError> {
+    codec::decode_record(USER_REACTIONS_VERSION, row).map_err(|_| DAMAGED)
 }
 
 pub(super) fn set_reactions_of(rows: &mut Overlay<'_>, seq: u64, user: &str, reactions: &[String]) {

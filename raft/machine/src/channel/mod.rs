@@ -30,6 +30,7 @@ mod message_row;
 mod ops;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+mod reactors;
 mod replay;
 mod restore;
 mod rewrites;

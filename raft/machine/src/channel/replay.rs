@@ -290,6 +290,7 @@ impl History<'_> {
                     _ => ("", "", false),
                 },
                 Command::React(react) => (react.reaction, react.username, react.is_on),
+                Command::RemoveReaction(it) => (it.reaction, it.username, false),
                 _ => return Some(()),
             };
             let (text, username) = (

@@ -54,6 +54,14 @@
 //! | `3f` scope, name | an agent of a server |
 //! | `40` day u64 BE, caller (16 bytes) | the number of calls of an agent by a user |
 //! | `40` day u64 BE, caller, message (16 bytes each) | a counted call |
+//! | `48` object | exists if the server is for members only |
+//! | `49` | exists once a server has been for members only |
+//! | `4a` | the counts of removals from servers |
+//! | `4b` scope, user | an unfinished removal from a server |
+//! | `4c` scope, invitation (16 bytes) | an invitation |
+//! | `4d` object | the external id |
+//! | `4e` length of user u16 BE, user, blocked user | a block |
+//! | `4f` user | the counts of the user's blocks |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -112,6 +120,12 @@ const QUOTA_CHANGE_TAG: u8 = 0x3c;
 const REPLACED_TAG: u8 = 0x3e;
 const AGENT_TAG: u8 = 0x3f;
 const AGENT_CALLS_TAG: u8 = 0x40;
+const HAS_MEMBERS_ONLY_TAG: u8 = 0x49;
+const REMOVAL_COUNTS_TAG: u8 = 0x4a;
+const REMOVAL_TAG: u8 = 0x4b;
+const INVITE_TAG: u8 = 0x4c;
+const BLOCK_TAG: u8 = 0x4e;
+const BLOCK_COUNTS_TAG: u8 = 0x4f;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -124,6 +138,8 @@ pub(super) enum ObjectRow {
     Tombstone = 0x21,
     Purge = 0x22,
     Quota = 0x3a,
+    MembersOnly = 0x48,
+    ExternalId = 0x4d,
 }
 
 impl ObjectRow {
@@ -358,10 +374,14 @@ pub(super) fn parse_relation(key: &[u8]) -> Option<ChannelIds> {
     Some((*rest.last_chunk()?, *channel))
 }
 
-/// The length keeps the keys of one user apart from those of a user whose name is longer.
 fn of_relations(user: &str, ids: &[u8]) -> Vec<u8> {
+    of_user(RELATION_TAG, user, ids)
+}
+
+/// The length keeps the keys of one user apart from those of a user whose name is longer.
+fn of_user(tag: u8, user: &str, rest: &[u8]) -> Vec<u8> {
     let length = u16::try_from(user.len()).unwrap_or(u16::MAX);
-    key(RELATION_TAG, &[&length.to_be_bytes(), user.as_bytes(), ids])
+    key(tag, &[&length.to_be_bytes(), user.as_bytes(), rest])
 }
 
 pub(super) fn relation_count(user: &str) -> Vec<u8> {
@@ -413,6 +433,34 @@ pub(super) fn parse_ban_copies(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(group.try_into().ok()?))
 }
 
+pub(super) fn has_members_only() -> Vec<u8> {
+    vec![HAS_MEMBERS_ONLY_TAG]
+}
+
+pub(super) fn removal_counts() -> Vec<u8> {
+    vec![REMOVAL_COUNTS_TAG]
+}
+
+pub(super) fn removal(server: [u8; 16], user: &str) -> Vec<u8> {
+    scoped(REMOVAL_TAG, Scope::Server(server), user.as_bytes())
+}
+
+pub(super) fn removals() -> KeyRange {
+    KeyRange::with_prefix(vec![REMOVAL_TAG], None)
+}
+
+pub(super) fn invite(server: [u8; 16], id: &[u8]) -> Vec<u8> {
+    scoped(INVITE_TAG, Scope::Server(server), id)
+}
+
+pub(super) fn block(blocker: &str, blocked: &str) -> Vec<u8> {
+    of_user(BLOCK_TAG, blocker, blocked.as_bytes())
+}
+
+pub(super) fn block_counts(user: &str) -> Vec<u8> {
+    key(BLOCK_COUNTS_TAG, &[user.as_bytes()])
+}
+
 /// Parses the key of an [`ObjectRow`].
 pub(super) fn parse_object(key: &[u8]) -> Option<Object> {
     let (scope, rest) = parse_scoped(key)?;
@@ -433,9 +481,11 @@ pub(super) fn leftovers(object: Object) -> Vec<Vec<u8>> {
             ObjectRow::Requests as u8,
             ObjectRow::Generation as u8,
             ObjectRow::FirstId as u8,
+            ObjectRow::ExternalId as u8,
         ];
         prefixes.extend(of_channels.map(|tag| key(tag, &[&[2], &server])));
         prefixes.push(key(CHANNEL_TAG, &[&server]));
+        prefixes.push(invite(server, &[]));
     }
     prefixes.sort();
     prefixes

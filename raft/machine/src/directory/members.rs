@@ -6,18 +6,20 @@
 //!
 //! Invariants:
 //! - A rule is in the user's row or in a relation, never in both.
-//! - A channel's list of members agrees with the relations.
-//! - In a private or direct channel, a user is a member if and only if the grant allows reading.
+//! - A channel's list of members agrees with the stored relations. An unfinished removal from the server
+//!   ([`server_members`]) may have ended some of them.
+//! - In a private channel, a user is a member if and only if the grant allows reading. A direct conversation also
+//!   keeps its former users as members, without rights.
 //! - Each change increments the revision, except for the marks of a [`MarkRead`](super::MarkRead). The last
 //!   [`CHANGES_KEPT`] changes are recorded.
 
-use accord_types::Table;
+use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::rules::{self, List, Rule, RuleRejection, Scope};
-use super::visibility::Visibility;
-use super::{departures, get, keys, put, scan};
-use crate::{MachineError, Overlay, View};
+use super::visibility::{self, Visibility};
+use super::{departures, get, keys, put, server_members};
+use crate::{MachineError, Overlay, View, codec};
 
 /// The maximum number of channels in which one user is a member or has a grant. It bounds the user's lists.
 /// Bans do not count, so that nothing can block one.
@@ -26,6 +28,8 @@ pub const RELATIONS_MAX: u32 = 100_000;
 pub const CHANGES_KEPT: u64 = 4_096;
 
 const VERSION: u8 = 1;
+/// Adds the number of a removal to a relation.
+const REMOVAL_VERSION: u8 = 2;
 
 /// Identifies a channel by the id of its server and its own id.
 pub type ChannelIds = ([u8; 16], [u8; 16]);
@@ -44,6 +48,14 @@ pub struct Member {
     pub read_seq: u64,
     /// The channel's head when the user left a direct conversation. A later message makes it visible again.
     pub left_at: Option<u64>,
+}
+
+/// The row of a relation.
+#[derive(Debug, Clone, Copy, Encode, Decode)]
+struct Stored {
+    relation: Relation,
+    /// The user's removal from the server that was unfinished when the relation was written.
+    removal: Option<u64>,
 }
 
 /// A change to a relation. `head` is the channel's head, which becomes the read mark of a new member.
@@ -86,6 +98,7 @@ impl Relation {
                     member.read_seq = member.read_seq.max(seq);
                 }
             }
+            (_, Visibility::Direct) if self.rights == 0 => {}
             (Change::Grant { .. }, Visibility::Direct) => {}
             (Change::Join { .. }, Visibility::Direct) => {
                 self.member = self.member.map(|member| joined(member.read_seq));
@@ -116,12 +129,81 @@ impl Relation {
         self
     }
 
-    fn is_counted(&self) -> bool {
+    /// Returns the relation after a removal from the server. The users of a direct conversation identify it, so
+    /// there the user stays a member who never sees it.
+    pub(super) fn ended(self, visibility: Visibility) -> Relation {
+        let former = self.member.filter(|_| visibility == Visibility::Direct);
+        Relation {
+            rights: 0,
+            is_banned: self.is_banned,
+            member: former.map(|member| Member {
+                left_at: Some(u64::MAX),
+                ..member
+            }),
+        }
+    }
+
+    /// Returns the relation of a former user of a direct conversation who enters it again.
+    pub(super) fn readmitted(mut self) -> Relation {
+        if let Some(member) = &mut self.member {
+            (member.left_at, self.rights) = (None, rules::READ | rules::WRITE);
+        }
+        self
+    }
+
+    /// Whether the user belongs to a direct conversation, but has been removed from its server.
+    #[must_use]
+    pub fn is_former(&self) -> bool {
+        self.member.is_some_and(|it| it.left_at == Some(u64::MAX))
+    }
+
+    pub(super) fn is_counted(&self) -> bool {
         self.rights != 0 || self.member.is_some()
     }
 }
 
-/// Returns a user's stored relation to a channel.
+impl Stored {
+    fn find(view: &dyn View, key: &[u8]) -> Result<Option<Stored>, MachineError> {
+        let row = view.get(Table::State, key)?;
+        row.map(|row| Stored::from_row(&row)).transpose()
+    }
+
+    fn from_row(row: &[u8]) -> Result<Stored, MachineError> {
+        let stored = match row.first() {
+            Some(&REMOVAL_VERSION) => codec::decode_record(REMOVAL_VERSION, row),
+            _ => codec::decode_record(VERSION, row).map(|relation| Stored {
+                relation,
+                removal: None,
+            }),
+        };
+        stored.map_err(|_| MachineError::Row("relation"))
+    }
+
+    fn write(&self, rows: &mut Overlay<'_>, key: Vec<u8>) {
+        match self.removal {
+            Some(_) => put(rows, key, REMOVAL_VERSION, self),
+            None => put(rows, key, VERSION, &self.relation),
+        }
+    }
+
+    /// Returns the relation as it is in force during the unfinished removal with this number.
+    fn in_force(
+        &self,
+        view: &dyn View,
+        (server, channel): ChannelIds,
+        removal: Option<u64>,
+    ) -> Result<Relation, MachineError> {
+        if removal.is_none() || removal == self.removal {
+            return Ok(self.relation);
+        }
+        let visibility = visibility::of(view, &server, &channel)?;
+        Ok(self
+            .relation
+            .ended(visibility.unwrap_or(Visibility::Public)))
+    }
+}
+
+/// Returns a user's relation to a channel, or `None` if it has no row.
 ///
 /// # Errors
 /// If the rows cannot be read.
@@ -130,7 +212,12 @@ pub fn relation(
     user: &str,
     channel: ChannelIds,
 ) -> Result<Option<Relation>, MachineError> {
-    get(view, &keys::relation(user, channel), VERSION, "relation")
+    // Read the removal first. It may otherwise finish after the read of a relation that it has ended.
+    let removal = server_members::unfinished(view, user, channel.0)?;
+    let stored = Stored::find(view, &keys::relation(user, channel))?;
+    stored
+        .map(|it| it.in_force(view, channel, removal))
+        .transpose()
 }
 
 /// Returns up to `limit` of a user's relations after the channel `after`, in one server or in all.
@@ -145,8 +232,18 @@ pub fn of_user(
     limit: usize,
 ) -> Result<Vec<(ChannelIds, Relation)>, MachineError> {
     let range = keys::relations(user, server, after);
-    let parse = keys::parse_relation;
-    scan(view, &range, limit, parse, VERSION, "relation")
+    let (from, to) = range.bounds();
+    let has_removals = server_members::Removals::of(view)?.unfinished > 0;
+    let rows = view.scan(Table::State, from, to, Order::Ascending, limit)?;
+    let decode = |(key, row): (Vec<u8>, Vec<u8>)| {
+        let channel = keys::parse_relation(&key).ok_or(MachineError::Row("relation"))?;
+        let found = match has_removals {
+            true => relation(view, user, channel)?.unwrap_or_default(),
+            false => Stored::from_row(&row)?.relation,
+        };
+        Ok((channel, found))
+    };
+    rows.into_iter().map(decode).collect()
 }
 
 /// Returns the revision of the last change, or 0 before the first.
@@ -188,10 +285,15 @@ pub(super) fn advance_marks<'a>(
     for (channel, user, seq) in marks {
         count += 1;
         let key = keys::relation(user, channel);
-        let mut relation: Relation = get(rows, &key, VERSION, "relation")?.unwrap_or_default();
-        if let Some(member) = relation.member.as_mut().filter(|it| it.read_seq < seq) {
+        if let Some(mut stored) = Stored::find(rows, &key)?
+            && let Some(member) = stored
+                .relation
+                .member
+                .as_mut()
+                .filter(|it| it.read_seq < seq)
+        {
             member.read_seq = seq;
-            put(rows, key, VERSION, &relation);
+            stored.write(rows, key);
         }
     }
     put(rows, keys::mark_count(), VERSION, &count);
@@ -211,16 +313,18 @@ pub(super) fn update(
     change: impl FnOnce(Relation) -> Relation,
 ) -> Result<Result<(), RuleRejection>, MachineError> {
     let scope = Scope::Channel(channel.0, channel.1);
-    let stored = relation(rows, user, channel)?;
-    let old = match stored {
-        Some(stored) => stored,
-        None => unmoved(rows, user, scope)?,
+    let key = keys::relation(user, channel);
+    let removal = server_members::unfinished(rows, user, channel.0)?;
+    let stored = Stored::find(rows, &key)?;
+    let (old, in_force) = match stored {
+        Some(stored) => (stored.relation, stored.in_force(rows, channel, removal)?),
+        None => unmoved(rows, user, scope).map(|old| (old, old))?,
     };
-    let new = change(old);
-    if new == old {
+    let new = change(in_force);
+    if new == old && new == in_force {
         return Ok(Ok(()));
     }
-    let was_counted = stored.is_some_and(|stored| stored.is_counted());
+    let was_counted = stored.is_some() && old.is_counted();
     if !old.is_counted() && new.is_counted() && !has_room(rows, user)? {
         return Ok(Err(RuleRejection::TooManyRules));
     }
@@ -231,8 +335,12 @@ pub(super) fn update(
         rules::remove_from_row(rows, user, scope)?;
     }
     match new == Relation::default() {
-        true => rows.delete(Table::State, keys::relation(user, channel)),
-        false => put(rows, keys::relation(user, channel), VERSION, &new),
+        true => rows.delete(Table::State, key),
+        false => Stored {
+            relation: new,
+            removal,
+        }
+        .write(rows, key),
     }
     for (list, was, is) in [
         (List::Grants, old.rights, new.rights),
@@ -247,7 +355,8 @@ pub(super) fn update(
             rules::set_listed(rows, list, scope, user, is);
         }
     }
-    if new.rule(channel) != old.rule(channel) {
+    // A removal records one change for all the relations that it ends.
+    if new.rule(channel) != in_force.rule(channel) {
         rules::record_change(rows, user)?;
     }
     departures::record(rows, user, channel, (old, new))?;

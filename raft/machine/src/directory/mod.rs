@@ -12,9 +12,12 @@
 
 pub mod agents;
 pub mod ban_copies;
+pub mod blocks;
 pub mod deletion;
 pub mod departures;
+pub mod external_ids;
 mod generations;
+pub mod invites;
 mod keys;
 pub mod members;
 pub mod moves;
@@ -25,6 +28,7 @@ pub mod quotas;
 pub mod restore;
 pub mod roster;
 pub mod rules;
+pub mod server_members;
 pub mod settings;
 #[cfg(test)]
 mod tests;
@@ -98,6 +102,8 @@ pub const QUOTA_LEVEL: u32 = 11;
 pub const REPLACEMENT_LEVEL: u32 = 11;
 /// The feature level that introduced leases, streamed replies and the agents of servers.
 pub const WORK_LEVEL: u32 = 11;
+/// The feature level that introduced the members of servers, invitations, blocks and external ids.
+pub const PEOPLE_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

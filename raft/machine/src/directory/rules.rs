@@ -204,6 +204,27 @@ pub(super) fn remove_from_row(
     Ok(())
 }
 
+/// Revokes the grants in the user's row for a server and its channels, and returns whether there were any. The caller
+/// records the change.
+pub(super) fn revoke_in_server(
+    overlay: &mut Overlay<'_>,
+    user: &str,
+    server: [u8; 16],
+) -> Result<bool, MachineError> {
+    let (mut rules, mut has_changed) = (of_user(overlay, user)?, false);
+    for rule in rules.iter_mut().filter(|rule| rule.rights != 0) {
+        if matches!(rule.scope, Scope::Server(id) | Scope::Channel(id, _) if id == server) {
+            (rule.rights, has_changed) = (0, true);
+            set_listed(overlay, List::Grants, rule.scope, user, 0);
+        }
+    }
+    if has_changed {
+        rules.retain(|rule| rule.rights != 0 || rule.is_banned);
+        store(overlay, user, &rules);
+    }
+    Ok(has_changed)
+}
+
 /// Sets a user's value in a list. 0 removes the user.
 pub(super) fn set_listed(
     overlay: &mut Overlay<'_>,
@@ -220,13 +241,19 @@ pub(super) fn set_listed(
 }
 
 pub(super) fn record_change(overlay: &mut Overlay<'_>, user: &str) -> Result<(), MachineError> {
+    let revision = record_change_of_all(overlay)?;
+    put(overlay, keys::change(revision), RULES_VERSION, &user);
+    Ok(())
+}
+
+/// Adds a revision that names no user, so that every node rechecks all its users. Returns the revision.
+pub(super) fn record_change_of_all(overlay: &mut Overlay<'_>) -> Result<u64, MachineError> {
     let revision = revision(overlay)? + 1;
     put(overlay, keys::revision(), RULES_VERSION, &revision);
-    put(overlay, keys::change(revision), RULES_VERSION, &user);
     if revision > CHANGES_KEPT {
         overlay.delete(Table::State, keys::change(revision - CHANGES_KEPT));
     }
-    Ok(())
+    Ok(revision)
 }
 
 fn store(overlay: &mut Overlay<'_>, user: &str, rules: &[Rule]) {

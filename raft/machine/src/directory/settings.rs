@@ -9,7 +9,7 @@ use accord_types::Table;
 use bincode::{Decode, Encode};
 
 use super::keys::{self, ObjectRow};
-use super::{Object, get, put, scan};
+use super::{Object, external_ids, get, put, scan, server_members};
 use crate::{MachineError, Overlay, View};
 
 /// The maximum length of a topic.
@@ -45,6 +45,9 @@ pub struct Settings {
     pub retention: Option<Retention>,
     /// See [`effective_retention`].
     pub effective_retention: Option<Retention>,
+    pub external_id: Option<String>,
+    /// False for a channel.
+    pub is_members_only: bool,
 }
 
 /// The fingerprints of an update's idempotency key and of its changes.
@@ -60,6 +63,9 @@ pub fn of(view: &dyn View, object: Object) -> Result<Settings, MachineError> {
         description: description(view, object)?,
         retention,
         effective_retention: inherit(view, object, retention)?,
+        external_id: external_ids::of(view, object)?,
+        is_members_only: object == object.server()
+            && server_members::is_members_only(view, object.id())?,
     })
 }
 
@@ -174,6 +180,8 @@ pub(super) fn remove(rows: &mut Overlay<'_>, object: Object) {
         ObjectRow::Description,
         ObjectRow::Retention,
         ObjectRow::Requests,
+        ObjectRow::MembersOnly,
+        ObjectRow::ExternalId,
     ] {
         rows.delete(Table::State, row.of(object));
     }

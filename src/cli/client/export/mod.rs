@@ -78,7 +78,11 @@ pub fn run(arguments: Arguments<Options>) -> Result<(), Error> {
 /// Reads all pages of a list.
 pub async fn read_list<T: DeserializeOwned>(nodes: &Nodes, path: &str) -> Result<Vec<T>, Error> {
     let mut items = Vec::new();
-    let mut next = Some(format!("limit={PAGE_ITEMS}"));
+    // The link to the next page repeats the path's own parameters.
+    let (path, mut next) = match path.split_once('?') {
+        Some((path, query)) => (path, Some(format!("limit={PAGE_ITEMS}&{query}"))),
+        None => (path, Some(format!("limit={PAGE_ITEMS}"))),
+    };
     while let Some(query) = next {
         let request = Request::get(format!("{path}?{query}"));
         let page = nodes.fetch::<Vec<T>>(&request).await?;

@@ -1,6 +1,7 @@
 //! Finds or creates the server and the channels that receive an export.
 //!
 //! Invariant: the messages of a private channel are written only to a channel that the cluster reports as private.
+//! Those of a server for members only are written only to such a server.
 
 use std::collections::BTreeSet;
 use std::collections::HashMap;
@@ -18,6 +19,7 @@ use sha2::Sha256;
 use uuid::Uuid;
 
 use super::export_file::Section;
+use super::members::has_token;
 use super::record::as_history;
 use super::retention::Policy;
 use crate::cli::client::channel::Channel;
@@ -26,8 +28,10 @@ use crate::cli::client::directory::List;
 use crate::cli::client::error::Error;
 use crate::cli::client::export::is_unknown_path;
 use crate::cli::client::export::read_list;
+use crate::cli::client::export::rules::is_refused;
 use crate::cli::client::http::Request;
 use crate::cli::client::nodes::Nodes;
+use crate::cli::client::output::note;
 
 /// An exported channel, and its destination.
 pub struct Assignment {
@@ -46,6 +50,8 @@ pub struct Entry {
     name: String,
     #[serde(default)]
     private: bool,
+    #[serde(default)]
+    members_only: bool,
     /// The users of a direct conversation.
     #[serde(default)]
     pub users: BTreeSet<String>,
@@ -61,6 +67,8 @@ struct Creation<'a> {
     name: &'a str,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     private: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_id: Option<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -173,6 +181,8 @@ pub fn optional(found: Result<Uuid, Error>) -> Result<Option<Uuid>, Error> {
 }
 
 /// Creates a server or a channel. Every run derives the same key, and so gets the same one.
+///
+/// It gets the exported external id, unless the caller may not set one, or a new name makes it a copy.
 pub async fn create(
     nodes: &Nodes,
     list: List,
@@ -184,9 +194,50 @@ pub async fn create(
         "import/{path}/{}/{name}",
         section.id
     )));
-    let private = section.private;
-    let request = Request::post(path, &key, &Creation { name, private });
-    Ok(nodes.fetch::<Entry>(&request).await?.into_body().id)
+    let mut creation = Creation {
+        name,
+        private: section.private,
+        external_id: section
+            .external_id
+            .as_deref()
+            .filter(|_| name == section.name),
+    };
+    loop {
+        let request = Request::post(&path, &key, &creation);
+        match nodes.fetch::<Entry>(&request).await {
+            Err(error) if is_refused(&error) && creation.external_id.take().is_some() => {
+                note(&format!("\"{name}\" does not get its external id: {error}"));
+            }
+            created => return Ok(created?.into_body().id),
+        }
+    }
+}
+
+/// Makes an unused server one for members only, if the exported one is. Fails if it stays open.
+pub async fn restrict(nodes: &Nodes, server: Uuid, section: &Section) -> Result<(), Error> {
+    let path = format!("{}/{server}", List::Servers.path());
+    if !section.members_only
+        || server == section.id
+        || Entry::read(nodes, &path).await?.members_only
+    {
+        return Ok(());
+    }
+    if !has_channels(nodes, server).await? {
+        let request = Request::write(Method::PATCH, path).json(&json!({ "members_only": true }));
+        if nodes
+            .fetch::<Entry>(&request)
+            .await?
+            .into_body()
+            .members_only
+        {
+            return Ok(());
+        }
+    }
+    Err(section.location().error(
+        "the exported server is for members only, but the destination is not; import it under a new name, or run \
+         `accord settings --members-only true`"
+            .to_owned(),
+    ))
 }
 
 /// Returns the direct conversation of these users, and creates it if necessary.
@@ -195,6 +246,10 @@ async fn open_direct(nodes: &Nodes, server: Uuid, section: &Section) -> Result<U
     let mut body = json!({ "users": users });
     if let Some(agent) = &section.agent {
         body["agent"] = json!(agent);
+    }
+    // Without a token, only the conversation's current users can be authors.
+    if !section.former_users.is_empty() && has_token() {
+        body["former_users"] = json!(section.former_users);
     }
     let acting = author_query(users.first().map(String::as_str));
     let path = format!("{}/{server}/direct{acting}", List::Servers.path());

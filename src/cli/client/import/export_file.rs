@@ -74,6 +74,12 @@ pub struct Section {
     /// The users of a direct conversation.
     #[serde(default)]
     pub users: Vec<String>,
+    /// Those of `users` who have been removed from the server.
+    #[serde(default)]
+    pub former_users: Vec<String>,
+    #[serde(default)]
+    pub members_only: bool,
+    pub external_id: Option<String>,
     /// The agent with which a direct conversation was opened.
     pub agent: Option<String>,
     pub topic: Option<String>,

@@ -12,7 +12,7 @@ use super::bans::Bans;
 use super::changes;
 use super::export_file::Section;
 use super::plan::Plan;
-use super::record::Record;
+use super::record::{Record, as_history};
 use super::report::{Remark, Remarks};
 use crate::cli::client::channel::Channel;
 use crate::cli::client::channel::encoded;
@@ -112,7 +112,7 @@ impl Roles {
         let put = |list: &str, rule: &Rule| {
             let user = &rule.username;
             let request = Request::write(Method::PUT, format!("{path}/{list}/{}", encoded(user)));
-            (request, format!("the user \"{user}\""))
+            (as_history(request), format!("the user \"{user}\""))
         };
         let needs_grant =
             |rule: &&Rule| bans.is_permitted && rule.allow.is_some() && self.can_add(rule, bans);
@@ -179,7 +179,10 @@ async fn add<'a>(
 ) -> Result<(), Error> {
     let request = |user: &String| {
         let context = format!("the member \"{user}\"");
-        (Request::write(Method::PUT, path(channel, user)), context)
+        (
+            as_history(Request::write(Method::PUT, path(channel, user))),
+            context,
+        )
     };
     changes::send_all(channel.nodes, users.into_iter().map(request), None).await
 }

@@ -77,6 +77,7 @@ impl<'a> Pass<'a> {
             }
         };
         let path = format!("{}/{id}", List::Servers.path());
+        destination::restrict(nodes, id, section).await?;
         self.recovers_server =
             self.options.server == section.name && retention::is_deleted(nodes, section).await?;
         // An existing server may have messages in conversations that the caller cannot list.

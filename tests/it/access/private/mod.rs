@@ -42,7 +42,7 @@ pub(super) async fn ok(api: &Api, method: &str, path: &str, body: Value) -> Valu
     answer.json().unwrap()
 }
 
-fn reference(channel: &Value) -> ChannelRef {
+pub(super) fn reference(channel: &Value) -> ChannelRef {
     ChannelRef {
         server: channel["server_id"].as_str().unwrap().to_owned(),
         channel: channel["id"].as_str().unwrap().to_owned(),
@@ -124,7 +124,7 @@ async fn wait_for_counts(api: &Api, channel: &ChannelRef, expected: [u64; 3]) {
 }
 
 /// Opens a socket with `me=true`, and reads its `hello`.
-async fn me_socket(api: &Api) -> Socket {
+pub(super) async fn me_socket(api: &Api) -> Socket {
     let mut socket = api
         .connect_raw("/api/connect?me=true", &[RICH])
         .await
@@ -133,6 +133,6 @@ async fn me_socket(api: &Api) -> Socket {
     socket
 }
 
-async fn next_frame(socket: &mut Socket) -> Value {
+pub(super) async fn next_frame(socket: &mut Socket) -> Value {
     socket.frame().await.unwrap().raw
 }

@@ -1,4 +1,5 @@
-//! Cancels the unfinished jobs of a user or an agent, after a ban or the agent's deletion.
+//! Cancels the unfinished jobs of a user or an agent, after a ban or the agent's deletion. A removal from a server
+//! also cancels the user's scheduled messages.
 //!
 //! Each node checks its own replicas that have an agenda, and wakes only those with such a job. This is best effort, so
 //! the executor checks a job again when it is due.
@@ -7,10 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_consensus::SnapshotRows;
+use accord_machine::EncodedCommand;
+use accord_machine::MachineError;
 use accord_machine::ToCommand as _;
 use accord_machine::View;
 use accord_machine::channel;
 use accord_machine::channel::Cancel;
+use accord_machine::channel::Unschedule;
 use accord_machine::directory;
 use accord_machine::directory::WORK_LEVEL;
 use accord_machine::directory::rules::Scope;
@@ -37,6 +41,8 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// The number of index rows that are checked at a time, and of the channels that are woken at a time.
 const PAGE_ROWS: usize = 256;
 const WAKES_MAX: usize = 16;
+/// The number of scheduled messages that are in memory at a time.
+const PAGE_SCHEDULED: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Selection {
@@ -56,8 +62,8 @@ impl Request for CancelJobs {
 
 /// A position in the due-time index.
 type Cursor = Option<(u64, GroupId)>;
-/// A group, and the ids of its selected jobs.
-type Found = (GroupId, Vec<[u8; 16]>);
+/// A group, and the commands that cancel what is selected in it.
+type Found = (GroupId, Vec<EncodedCommand>);
 
 pub(crate) async fn everywhere(groups: &Arc<Groups>, selection: Selection) {
     let peers = groups.ctx.peers();
@@ -127,34 +133,53 @@ fn find(
             continue;
         }
         // The other replicas stand in for one that cannot be read.
-        let read = |rows: &dyn View| channel::jobs(rows, 0, channel::JOBS_MAX).ok();
-        let rows = match groups.registry.look(id, Group::open_replica).flatten() {
+        let read = |rows: &dyn View| selection.commands(rows).ok();
+        let commands = match groups.registry.look(id, Group::open_replica).flatten() {
             Some(replica) => read(&replica.rows),
             None => store
                 .snapshot(id)
                 .ok()
                 .and_then(|it| read(&SnapshotRows::new(it))),
         };
-        let selected = rows.unwrap_or_default().into_iter().filter(|(_, row)| {
-            let is_asker = selection.of == JobsOf::AgentOrUser && row.username == selection.name;
-            row.is_live() && (is_asker || row.agent == selection.name)
-        });
-        let jobs: Vec<_> = selected.map(|(_, row)| row.id).collect();
-        if !jobs.is_empty() {
-            found.push((id, jobs));
-        }
+        found.extend(commands.filter(|it| !it.is_empty()).map(|it| (id, it)));
     }
     Ok((found, next))
 }
 
-async fn cancel(groups: &Groups, (id, jobs): Found) {
+impl Selection {
+    fn commands(&self, rows: &dyn View) -> Result<Vec<EncodedCommand>, MachineError> {
+        let mut commands = Vec::new();
+        let (mut after, mut has_more) = (None, self.of == JobsOf::User);
+        while has_more {
+            let page = channel::scheduled_after(rows, after, PAGE_SCHEDULED)?;
+            let own = page.iter().filter(|(_, row)| row.username == self.name);
+            commands.extend(own.map(|(id, _)| Unschedule { id: *id }.to_command()));
+            after = page.last().map(|(id, row)| (row.due_ms, *id));
+            has_more = after.is_some();
+        }
+        let jobs = channel::jobs(rows, 0, channel::JOBS_MAX)?;
+        let selected = jobs.iter().filter(|(_, row)| {
+            let is_asker = self.of != JobsOf::Agent && row.username == self.name;
+            let is_agent = self.of != JobsOf::User && row.agent == self.name;
+            row.is_live() && (is_asker || is_agent)
+        });
+        // The newest go first, because cancelling an older job would start the next one.
+        commands.extend(
+            selected
+                .rev()
+                .map(|(_, row)| Cancel { job: row.id }.to_command()),
+        );
+        Ok(commands)
+    }
+}
+
+async fn cancel(groups: &Groups, (id, commands): Found) {
     let group = groups.get(id);
     group.load_record();
     group.touch();
     if group.admit().is_ok() {
         group.wake();
-        // The newest go first, because cancelling an older job would start the next one.
-        let submit = |job| group.lane().submit(Cancel { job }.to_command());
-        join_all(jobs.into_iter().rev().filter_map(submit)).await;
+        let submit = |command| group.lane().submit(command);
+        join_all(commands.into_iter().filter_map(submit)).await;
     }
 }

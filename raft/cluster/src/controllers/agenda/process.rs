@@ -237,7 +237,7 @@ async fn deliver(
         // The grant may be so new that this node has not applied it.
         if due
             .iter()
-            .any(|(_, row)| row.needs_grant && has_author_lost_access(group, row))
+            .any(|(_, row)| row.needs_grant && has_author_lost_access(groups, group, row))
         {
             groups.directory().is_caught_up().await?;
         }
@@ -245,7 +245,7 @@ async fn deliver(
         let submitted: Vec<_> = due
             .iter()
             .map(|(id, row)| {
-                let is_dropped = has_author_lost_access(group, row);
+                let is_dropped = has_author_lost_access(groups, group, row);
                 (
                     is_dropped,
                     group.lane().submit(delivery_command(*id, row, is_dropped)),
@@ -306,9 +306,9 @@ impl JobLimits {
     }
 }
 
-/// Whether a message's author is banned, or has lost the grant that the message needs. The channel's state machine
+/// Whether a message's author is banned or blocked, or has lost the grant that the message needs. The channel's state machine
 /// knows only the channel's own bans, and none that admits an import.
-fn has_author_lost_access(group: &Group, row: &ScheduledRow) -> bool {
+fn has_author_lost_access(groups: &Groups, group: &Group, row: &ScheduledRow) -> bool {
     let Some(channel) = group.record() else {
         return false;
     };
@@ -333,6 +333,8 @@ fn has_author_lost_access(group: &Group, row: &ScheduledRow) -> bool {
         .iter()
         .any(|rule| rule.is_banned && (rule.scope == own || is_wider(rule.scope)))
         || row.needs_grant && !found.iter().any(allows_writing)
+        || visibility == Visibility::Direct
+            && groups.is_blocked_in(&row.username, (channel.server, channel.id)) == Ok(true)
 }
 
 /// Returns the command that delivers a due message, or that drops it.

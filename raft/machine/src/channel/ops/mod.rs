@@ -87,6 +87,7 @@ commands! {
         CopyBans(CopyBans<'a>),
         ClaimLease(ClaimLease),
         Act(Act<'a>),
+        RemoveReaction(RemoveReaction<'a>),
     }
 }
 
@@ -358,6 +359,12 @@ mod tests {
             is_on: true,
             key,
         };
+        let removal = RemoveReaction {
+            seq: 7,
+            username: "a",
+            reaction: "r",
+        };
+        check(Command::RemoveReaction(removal), &[b"\x23\x07\x01a\x01r"]);
         check(Command::React(react), &[b"\x11\x07\x01a\x01r\x01\x01\x01k"]);
         let append = Append {
             seq,

@@ -9,7 +9,7 @@ use super::{ChangeRejection, Changed, ChannelOp, State};
 use crate::channel::change_keys::{ChangeKey, Stored};
 use crate::channel::message::ChangeKind;
 use crate::channel::message_row::{reactions_of, set_reactions_of};
-use crate::directory::CHANGES_LEVEL;
+use crate::directory::{CHANGES_LEVEL, PEOPLE_LEVEL};
 use crate::{ApplyResult, Operation, Text};
 
 /// The maximum number of different keys on a message.
@@ -44,6 +44,9 @@ impl ChannelOp for React<'_> {
             Some(Stored::Conflict) => return Ok(Err(ChangeRejection::KeyReused)),
             None => {}
         }
+        if state.is_banned(self.username)? {
+            return Ok(Err(ChangeRejection::Banned));
+        }
         let changed = or_reject!(self.set(state)?);
         if let Some(key) = key {
             key.store(state.rows, state.head, changed);
@@ -52,11 +55,35 @@ impl ChannelOp for React<'_> {
     }
 }
 
+/// Removes a user's reaction on behalf of a manager, even if that user is banned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct RemoveReaction<'a> {
+    pub seq: u64,
+    pub username: &'a str,
+    pub reaction: &'a str,
+}
+
+impl Operation for RemoveReaction<'_> {
+    const LEVEL: u32 = PEOPLE_LEVEL;
+    type Output = Changed;
+    type Rejection = ChangeRejection;
+}
+
+impl ChannelOp for RemoveReaction<'_> {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let react = React {
+            seq: self.seq,
+            username: self.username,
+            reaction: self.reaction,
+            is_on: false,
+            key: None,
+        };
+        react.set(state)
+    }
+}
+
 impl React<'_> {
     fn set(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        if state.is_banned(self.username)? {
-            return Ok(Err(ChangeRejection::Banned));
-        }
         let mut row = or_reject!(state.target(self.seq)?);
         if row.is_deleted {
             return Ok(Err(ChangeRejection::Deleted));

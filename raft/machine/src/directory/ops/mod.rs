@@ -1,8 +1,10 @@
 //! The operations of the directory.
 
+mod admit;
 mod agent;
 mod backup;
 mod ban;
+mod block;
 mod cluster;
 mod create;
 mod delete;
@@ -13,11 +15,14 @@ mod membership;
 mod profile;
 mod replace;
 mod rule;
+mod server_member;
 mod update;
 
+pub use admit::*;
 pub use agent::*;
 pub use backup::*;
 pub use ban::*;
+pub use block::*;
 pub use cluster::*;
 pub use create::*;
 pub use delete::*;
@@ -28,6 +33,7 @@ pub use membership::*;
 pub use profile::*;
 pub use replace::*;
 pub use rule::*;
+pub use server_member::*;
 pub use update::*;
 
 use super::{Head, keys};
@@ -65,6 +71,17 @@ commands! {
         Replace(Replace),
         SetAgent(SetAgent<'a>),
         CountCall(CountCall),
+        AddToServer(AddToServer<'a>),
+        RemoveFromServer(RemoveFromServer<'a>),
+        ContinueRemoval(ContinueRemoval),
+        CreateInvite(CreateInvite),
+        DeleteInvite(DeleteInvite),
+        AcceptInvite(AcceptInvite<'a>),
+        SetBlock(SetBlock<'a>),
+        CreateServerWith(CreateServerWith<'a>),
+        CreateAdmitting(CreateAdmitting<'a>),
+        AdmitMember(AdmitMember<'a>),
+        UpdateWithMembersOnly(UpdateWithMembersOnly<'a>),
     }
 }
 

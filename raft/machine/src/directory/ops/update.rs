@@ -6,8 +6,9 @@ use super::{DirectoryOp, State};
 use crate::directory::quotas::{self, Quota};
 use crate::directory::settings::{self, DATA_BYTES_MAX, Retention, TOPIC_CHARS_MAX};
 use crate::directory::{
-    CHANGES_LEVEL, CHANNEL_VERSION, NAME_BYTES_MAX, Object, QUOTA_LEVEL, Record, SERVER_VERSION,
-    fingerprint, generations, keys, put, record,
+    CHANGES_LEVEL, CHANNEL_VERSION, NAME_BYTES_MAX, Object, PEOPLE_LEVEL, QUOTA_LEVEL, Record,
+    SERVER_VERSION, external_ids, fingerprint, generations, keys, put, record, rules,
+    server_members,
 };
 use crate::{ApplyResult, MachineError, Operation, Overlay, View};
 
@@ -25,6 +26,15 @@ pub struct Update<'a> {
 pub struct UpdateWithQuota<'a> {
     pub update: Update<'a>,
     pub quota: Quota,
+}
+
+/// An [`Update`] of a server that also sets whether it is for members only, and may replace its quota.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct UpdateWithMembersOnly<'a> {
+    /// Boxed, to keep the commands small.
+    pub update: Box<Update<'a>>,
+    pub quota: Option<Quota>,
+    pub is_members_only: bool,
 }
 
 /// The new values of an object's fields. `None` keeps a field, and `Some(None)` clears it.
@@ -65,7 +75,7 @@ impl DirectoryOp for Update<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        self.run(state, None)
+        self.run(state, None, None)
     }
 }
 
@@ -82,18 +92,45 @@ impl DirectoryOp for UpdateWithQuota<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        self.update.run(state, Some(self.quota))
+        self.update.run(state, Some(self.quota), None)
+    }
+}
+
+impl Operation for UpdateWithMembersOnly<'_> {
+    const LEVEL: u32 = PEOPLE_LEVEL;
+    type Output = ();
+    type Rejection = UpdateRejection;
+}
+
+impl DirectoryOp for UpdateWithMembersOnly<'_> {
+    fn is_within_limits(&self, rows: &dyn View) -> Result<bool, MachineError> {
+        let is_server = matches!(self.update.object, Object::Server(_));
+        Ok(is_server && self.update.is_within_limits(rows)?)
+    }
+
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        self.update
+            .run(state, self.quota, Some(self.is_members_only))
     }
 }
 
 impl Update<'_> {
-    fn run(&self, state: &mut State<'_, '_>, quota: Option<Quota>) -> ApplyResult<Self> {
+    fn run(
+        &self,
+        state: &mut State<'_, '_>,
+        quota: Option<Quota>,
+        members_only: Option<bool>,
+    ) -> ApplyResult<Self> {
         let (rows, object, patch) = (&mut *state.rows, self.object, &self.patch);
         let Some(record) = record(rows, object)? else {
             return Ok(Err(UpdateRejection::NotFound));
         };
         if let Some(key) = &self.key {
-            let changes = quota.map_or_else(|| fingerprint(patch), |it| fingerprint(&(patch, it)));
+            let changes = match (quota, members_only) {
+                (None, None) => fingerprint(patch),
+                (Some(quota), None) => fingerprint(&(patch, quota)),
+                (_, Some(is_on)) => fingerprint(&(patch, quota, "members only", is_on)),
+            };
             let request = (fingerprint(key), changes);
             match settings::remember(rows, object, request)? {
                 Some(earlier) if earlier == request => return Ok(Ok(())),
@@ -101,7 +138,9 @@ impl Update<'_> {
                 None => {}
             }
         }
-        if patch.name.is_some_and(|name| rename(rows, record, name)) {
+        if patch.name.is_some_and(|name| rename(rows, record, name))
+            && external_ids::of(rows, object)?.is_none()
+        {
             generations::release(rows, object)?;
         }
         if patch.topic.is_some() || patch.data.is_some() {
@@ -119,6 +158,12 @@ impl Update<'_> {
         }
         if let Some(quota) = quota {
             quotas::set(rows, object.id(), quota)?;
+        }
+        if let Some(is_on) = members_only
+            && is_on != server_members::is_members_only(rows, object.id())?
+        {
+            server_members::set_members_only(rows, object.id(), is_on);
+            rules::record_change_of_all(rows)?;
         }
         Ok(Ok(()))
     }

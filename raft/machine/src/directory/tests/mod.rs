@@ -3,6 +3,7 @@
 mod bans;
 mod lifecycle;
 mod membership;
+mod people;
 mod relations;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,347 @@
+//! Server members, removals, invitations, blocks and external ids.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use super::*;
+use crate::directory::invites::{AcceptRejection, CodeHash, INVITES_MAX, Invite};
+use crate::directory::members::Change;
+use crate::directory::rules::{List, READ, WRITE};
+use crate::directory::server_members::{REMOVAL_ROWS_MAX, Removals};
+use crate::directory::visibility::Visibility;
+use crate::{OpResult, Operation};
+
+const SERVER: [u8; 16] = [1; 16];
+const HASH: CodeHash = CodeHash([9; 32]);
+/// More than one command of a removal rewrites.
+const CHANNELS: u16 = REMOVAL_ROWS_MAX as u16 + 3;
+const ADD: Command<'static> = Command::AddToServer(AddToServer {
+    server: SERVER,
+    user: "cy",
+});
+const REMOVE: Command<'static> = Command::RemoveFromServer(RemoveFromServer {
+    server: SERVER,
+    user: "cy",
+});
+const CONTINUE: Command<'static> = Command::ContinueRemoval(ContinueRemoval);
+
+fn ids(number: u16) -> members::ChannelIds {
+    (SERVER, (u128::from(number) + 1).to_be_bytes())
+}
+
+fn team(is_members_only: bool) -> Directory {
+    let mut directory = Directory::with_nodes(1, &[1]);
+    let level = PEOPLE_LEVEL;
+    directory.ask(&[
+        Command::RaiseLevel(RaiseLevel { level }),
+        Command::CreateServerWith(CreateServerWith {
+            server: CreateServer {
+                id: SERVER,
+                name: "team",
+            },
+            external_id: Some("acme"),
+            is_members_only,
+            member: Some("ada"),
+        }),
+    ]);
+    directory
+}
+
+/// Creates a channel on behalf of the first user.
+fn create<'a>(number: u16, visibility: Visibility, users: &[&'a str]) -> Command<'a> {
+    Command::CreateAdmitting(CreateAdmitting {
+        creation: Box::new(CreateWithMembers {
+            channel: CreateChannel {
+                id: ids(number).1,
+                server: SERVER,
+                name: "abc",
+            },
+            avoided: Avoided::default(),
+            visibility,
+            members: users.iter().map(|user| (*user, 0)).collect(),
+        }),
+        admission: Some(Admission {
+            sponsor: users.first().copied(),
+            manager: None,
+        }),
+        external_id: Some("doc"),
+        former_users: Vec::new(),
+    })
+}
+
+fn change(number: u16, change: Change) -> Command<'static> {
+    Command::AdmitMember(AdmitMember {
+        change: ChangeMember {
+            user: "cy",
+            channel: ids(number),
+            change,
+        },
+        admission: Admission::default(),
+    })
+}
+
+fn invite(hash: CodeHash, expires_ms: Option<u64>, uses_max: Option<u32>) -> Command<'static> {
+    let invite = Invite {
+        hash,
+        created_ms: 1,
+        created_by: Some("cy".to_owned()),
+        expires_ms,
+        uses_max,
+        uses: 0,
+    };
+    let server = SERVER;
+    Command::CreateInvite(CreateInvite { server, invite })
+}
+
+fn accept(hash: CodeHash, user: &str) -> Command<'_> {
+    let server = SERVER;
+    Command::AcceptInvite(AcceptInvite { server, hash, user })
+}
+
+fn block<'a>(blocker: &'a str, blocked: &'a str, is_on: bool) -> Command<'a> {
+    Command::SetBlock(SetBlock {
+        blocker,
+        blocked,
+        is_on,
+    })
+}
+
+#[track_caller]
+fn assert_result<O: Operation>(directory: &mut Directory, command: Command<'_>, result: OpResult<O>) {
+    assert_eq!(directory.ask(&[command]), [Response::of::<O>(&result)]);
+}
+
+fn rights(directory: &Directory, user: &str, number: u16) -> u8 {
+    let relation = members::relation(directory.rows(), user, ids(number)).unwrap();
+    relation.map_or(0, |it| it.rights)
+}
+
+/// Returns the rows of this file's features.
+fn own_rows(directory: &Directory) -> Vec<crate::Row> {
+    let (from, to) = (Bound::Included(&[0x48][..]), Bound::Excluded(&[0x50][..]));
+    let rows = directory.rows();
+    rows.scan(Table::State, from, to, Order::Ascending, 100).unwrap()
+}
+
+#[test]
+fn golden_commands_and_rows() {
+    // The position of the first of these commands.
+    let first = codec::encode(&ADD)[0];
+    assert_eq!(first, 24);
+    let check = |command: Command<'_>, offset: u8, expected: &[&[u8]]| {
+        let expected = [&[first + offset][..], &expected.concat()].concat();
+        assert_eq!(codec::encode(&command), expected);
+    };
+    check(ADD, 0, &[&SERVER, b"\x02cy"]);
+    check(REMOVE, 1, &[&SERVER, b"\x02cy"]);
+    check(CONTINUE, 2, &[]);
+    let stored_invite = [&HASH.0[..], b"\x01\x01\x02cy\x01\x07\x00\x00"].concat();
+    check(invite(HASH, Some(7), None), 3, &[&SERVER, &stored_invite]);
+    check(accept(HASH, "a"), 5, &[&SERVER, &HASH.0, b"\x01a"]);
+    check(block("a", "b", true), 6, &[b"\x01a\x01b\x01"]);
+    let join = change(0, Change::Join { head: 7 });
+    check(join, 9, &[b"\x02cy", &SERVER, &ids(0).1, &[2, 7, 0, 0]]);
+
+    let mut directory = team(true);
+    directory.ask(&[invite(HASH, Some(7), None), block("a", "b", true)]);
+    let of_server = |tag: u8, rest: &[u8]| [&[tag, 1][..], &SERVER, rest].concat();
+    let expected = [
+        (of_server(0x48, &[]), vec![1]),
+        (vec![0x49], vec![1]),
+        (of_server(0x4c, &HASH.id()), [&[1][..], &stored_invite].concat()),
+        (of_server(0x4d, &[]), b"\x01\x04acme".to_vec()),
+        (b"\x4e\x00\x01ab".to_vec(), vec![1]),
+        (b"\x4fa".to_vec(), vec![1, 1, 0, 2]),
+        (b"\x4fb".to_vec(), vec![1, 0, 1, 3]),
+    ];
+    assert_eq!(own_rows(&directory), expected);
+
+    let (object, key) = (Object::Server(SERVER), None);
+    directory.ask(&[
+        create(0, Visibility::Public, &[]),
+        Command::Delete(Delete { object, key }),
+        block("a", "b", false),
+    ]);
+    assert_eq!(own_rows(&directory), [(vec![0x49], vec![1])]);
+}
+
+#[test]
+fn only_members_who_have_not_blocked_the_sponsor_are_added() {
+    use AdmissionRejection::{Blocked, NotAMember};
+    let mut directory = team(true);
+    let with_cy = || create(1, Visibility::Private, &["ada", "cy"]);
+    directory.ask(&[create(0, Visibility::Private, &["ada"])]);
+    assert_result::<CreateAdmitting<'_>>(&mut directory, with_cy(), Err(NotAMember));
+    let join = change(0, Change::Join { head: 0 });
+    assert_result::<AdmitMember<'_>>(&mut directory, join.clone(), Err(NotAMember));
+    directory.ask(&[ADD, block("cy", "ada", true)]);
+    assert_result::<CreateAdmitting<'_>>(&mut directory, with_cy(), Err(Blocked));
+    assert_eq!(channel(directory.rows(), &ids(1).1).unwrap(), None);
+    directory.ask(&[join, block("cy", "ada", false), with_cy()]);
+    assert_eq!([0, 1].map(|it| rights(&directory, "cy", it)), [READ | WRITE; 2]);
+}
+
+#[test]
+fn a_former_user_returns_to_a_conversation_only_by_opening_it_or_as_a_member() {
+    let mut directory = team(false);
+    let [by_ada, by_cy] = [["ada", "cy"], ["cy", "ada"]].map(|it| create(0, Visibility::Direct, &it));
+    directory.ask(&[ADD, by_ada.clone()]);
+    for (commands, expected) in [
+        (vec![REMOVE, by_ada.clone(), change(0, Change::Join { head: 0 })], 0),
+        (vec![ADD], 0),
+        (vec![by_ada], READ | WRITE),
+        (vec![REMOVE], 0),
+        (vec![by_cy], READ | WRITE),
+    ] {
+        directory.ask(&commands);
+        assert_eq!(rights(&directory, "cy", 0), expected, "{commands:?}");
+        let scope = Scope::Channel(SERVER, ids(0).1);
+        let users = rules::listed(directory.rows(), List::Members, scope, "", 9);
+        assert_eq!(users.unwrap().len(), 2);
+    }
+}
+
+#[test]
+fn a_removal_ends_channel_grants_from_before_relations() {
+    let mut directory = Directory::with_nodes(1, &[1]);
+    let rule = |scope, change| Command::ChangeRule(ChangeRule { user: "cy", scope, change });
+    let (own, other) = (Scope::Channel(SERVER, [2; 16]), Scope::Server([3; 16]));
+    directory.ask(&[
+        create_server(1, "team"),
+        rule(own, rules::Change::Grant(READ)),
+        rule(own, rules::Change::Ban(true)),
+        rule(other, rules::Change::Grant(READ)),
+        REMOVE,
+    ]);
+    let left = rules::of_user(directory.rows(), "cy").unwrap();
+    let left: Vec<_> = left.iter().map(|it| (it.scope, it.rights, it.is_banned)).collect();
+    assert_eq!(left, [(own, 0, true), (other, READ, false)]);
+    assert_eq!(rules::listed(directory.rows(), List::Grants, own, "", 9).unwrap(), []);
+}
+
+#[test]
+fn an_invitation_admits_as_many_users_as_it_says() {
+    use AcceptRejection::{Banned, Expired, Unknown, UsedUp};
+    let (mut directory, expired) = (team(true), CodeHash([8; 32]));
+    let mut same_id = HASH;
+    same_id.0[31] = 0;
+    directory.ask(&[
+        invite(HASH, Some(6), Some(2)),
+        // The directory's clock is at 5.
+        invite(expired, Some(5), None),
+        Command::ChangeRule(ChangeRule {
+            user: "eve",
+            scope: Scope::Server(SERVER),
+            change: rules::Change::Ban(true),
+        }),
+    ]);
+    for (hash, user, result) in [
+        (same_id, "bea", Err(Unknown)),
+        (expired, "bea", Err(Expired)),
+        (HASH, "eve", Err(Banned)),
+        (HASH, "ada", Ok(())),
+        (HASH, "bea", Ok(())),
+        (HASH, "dan", Ok(())),
+        (HASH, "dan", Ok(())),
+        (HASH, "fay", Err(UsedUp)),
+    ] {
+        assert_result::<AcceptInvite<'_>>(&mut directory, accept(hash, user), result);
+        let is_member = server_members::is_member(directory.rows(), user, SERVER);
+        assert_eq!(is_member.unwrap(), result.is_ok());
+    }
+    directory.ask(&[REMOVE]);
+    assert_eq!(invites::list(directory.rows(), SERVER).unwrap(), []);
+}
+
+#[test]
+fn a_full_list_drops_only_invitations_that_have_ended() {
+    let rows = Rows::default();
+    let (mut rows, mut head) = (Overlay::new(&rows), Head::default());
+    let mut state = State { rows: &mut rows, head: &mut head };
+    create_server(1, "team").apply(&mut state).unwrap();
+    let numbered = |number: usize, uses_max| {
+        let mut hash = HASH;
+        hash.0[..4].copy_from_slice(&(number as u32).to_be_bytes());
+        let Command::CreateInvite(operation) = invite(hash, None, uses_max) else {
+            unreachable!()
+        };
+        operation
+    };
+    for number in 0..INVITES_MAX {
+        let invite = numbered(number, (number == 7).then_some(0)).invite;
+        invites::store(state.rows, SERVER, &invite);
+    }
+    let results = [0, 1].map(|it| numbered(INVITES_MAX + it, None).apply(&mut state).unwrap());
+    assert_eq!(results, [Ok(()), Err(ServerMemberRejection::TooManyInvites)]);
+}
+
+#[derive(Debug, Clone)]
+enum Step {
+    Remove,
+    Continue,
+    Change(u16, Change),
+    Mark(u16),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    // These lie on both sides of the first command's last row.
+    let channel = || prop::sample::select(vec![0, CHANNELS - 2, CHANNELS - 1]);
+    let changes = vec![Change::Join { head: 0 }, Change::Leave { head: 0 }, Change::Ban(true)];
+    prop_oneof![
+        1 => Just(Step::Remove),
+        1 => Just(Step::Continue),
+        1 => channel().prop_map(Step::Mark),
+        3 => (channel(), prop::sample::select(changes)).prop_map(|(it, change)| Step::Change(it, change)),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn a_removal_ends_all_relations_at_once_and_none_that_begin_later(steps in prop::collection::vec(step(), 1..8)) {
+        let mut directory = team(false);
+        let creations = (0..CHANNELS).map(|it| create(it, Visibility::Private, &["cy"]));
+        directory.ask(&creations.chain([REMOVE, ADD]).collect::<Vec<_>>());
+        prop_assert_eq!(Removals::of(directory.rows()).unwrap().unfinished, 1);
+        let (mut joined, mut banned) = (BTreeSet::new(), BTreeSet::new());
+        for step in steps.into_iter().chain([Step::Continue]) {
+            let mut marks = MarkRead::default();
+            directory.ask(&[match step {
+                Step::Remove => {
+                    joined.clear();
+                    REMOVE
+                }
+                Step::Continue => CONTINUE,
+                Step::Mark(number) => {
+                    marks.push(ids(number), "cy", 7);
+                    Command::MarkRead(marks)
+                }
+                Step::Change(number, to) => {
+                    match to {
+                        Change::Join { .. } => joined.insert(number),
+                        Change::Leave { .. } => joined.remove(&number),
+                        _ => banned.insert(number),
+                    };
+                    change(number, to)
+                }
+            }]);
+            let all = members::of_user(directory.rows(), "cy", None, None, usize::MAX).unwrap();
+            let with = |has: fn(&members::Relation) -> bool| -> Vec<_> {
+                all.iter().filter(|it| has(&it.1)).map(|it| it.0).collect()
+            };
+            let expected = |numbers: &BTreeSet<u16>| -> Vec<_> { numbers.iter().map(|it| ids(*it)).collect() };
+            prop_assert_eq!(with(|it| it.rights != 0), expected(&joined));
+            prop_assert_eq!(with(|it| it.member.is_some()), expected(&joined));
+            prop_assert_eq!(with(|it| it.is_banned), expected(&banned));
+        }
+        prop_assert_eq!(Removals::of(directory.rows()).unwrap().unfinished, 0);
+        for number in 0..CHANNELS {
+            let scope = Scope::Channel(SERVER, ids(number).1);
+            for list in [List::Members, List::Grants] {
+                let users = rules::listed(directory.rows(), list, scope, "", 9).unwrap();
+                prop_assert_eq!(users.len(), usize::from(joined.contains(&number)));
+            }
+        }
+    }
+}

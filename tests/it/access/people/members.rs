@@ -1,0 +1,189 @@
+//! Servers for members only, and the removal of a member.
+
+use accord_jepsen::{percent_encode, wait_until};
+
+use super::*;
+use crate::access::private::{me_socket, next_frame};
+use crate::access::rights::{routes, target};
+use crate::access::{close_code, now};
+use crate::erasure::{self, files::Files};
+use crate::multiplex::{join, next};
+use crate::support::SOON;
+
+#[test]
+fn no_route_of_a_server_for_members_only_answers_an_outsider_or_a_former_member() {
+    run(180, async {
+        let settings = "anonymous = 'write'\nauthenticated = 'write'\nwriters_create = true\n";
+        let it = Guarded::start(1, &format!("{settings}{NO_RATES}")).await;
+        it.admit_only(&["ada", "former"]).await;
+        let (id, ada, former) = (&it.channel.server, it.user(1, "ada"), it.user(1, "former"));
+        let channels = format!("{}/channels", it.server());
+        let owned = reference(&ok(&former, "POST", &channels, json!({ "name": "mine" })).await);
+        let private = create_private(&former, id, &["ada"]).await;
+        let direct = open_direct(&former, id, &["ada"]).await;
+        done(&it.admin, "DELETE", &format!("{}/members/former", it.server())).await;
+        let named = format!("eve --allow read,write --server {id} --channel {}", private.channel);
+        for api in [former, it.user(1, "eve"), it.user(1, &named), it.cluster.api(1)] {
+            for channel in [&owned, &private, &direct] {
+                for (method, path) in routes().into_iter().filter(|it| it.1.contains("{server}")) {
+                    let body = if method == "GET" { Value::Null } else { json!({}) };
+                    let answer = send(&api, method, &target(path, channel), body).await;
+                    assert!(
+                        [401, 403, 404].contains(&answer.status)
+                            || method == "GET" && answer.text() == "[]\n"
+                            || path.contains("/jobs/{job}/") && answer.status == 400,
+                        "{method} {path}: {}",
+                        answer.text()
+                    );
+                }
+            }
+            assert_eq!(ok(&api, "GET", "/api/servers", Value::Null).await, json!([]));
+        }
+        for channel in [&owned, &private, &direct] {
+            assert_eq!(post(&ada, channel).await, 201);
+        }
+        for api in [&ada, &it.admin, &it.user(1, "boss --allow manage")] {
+            assert_eq!(field(api, "/api/servers", "id").await, [id.as_str()]);
+        }
+    });
+}
+
+#[test]
+fn only_members_enter_channels_and_joining_changes_no_grant_and_no_ban() {
+    run(120, async {
+        let it = open_team(1).await;
+        let (server, ada, zoe) = (it.server(), it.user(1, "ada"), it.user(1, "zoe"));
+        let private = create_private(&ada, &it.channel.server, &[]).await;
+        let (socket, mut me) = (it.socket(&zoe).await, me_socket(&zoe).await);
+        done(&zoe, "PUT", &format!("{}/members/zoe", it.channel.path())).await;
+        assert_eq!(next_frame(&mut me).await["type"], "channel_added");
+        it.rule("PUT", &format!("{server}/grants/reader"), &["read"]).await;
+        it.rule("PUT", &format!("{server}/bans/eve"), &[]).await;
+        it.admit_only(&["ada", "reader", "eve"]).await;
+        assert_eq!(close_code(socket).await, 4403);
+        assert_eq!(next_frame(&mut me).await["type"], "channel_removed");
+        assert_eq!(
+            ok(&ada, "GET", &format!("{server}/members"), Value::Null).await,
+            json!([
+                { "username": "ada", "allow": ["read", "write"] },
+                { "username": "eve", "allow": ["read", "write"], "banned": true },
+                { "username": "reader", "allow": ["read"] },
+            ])
+        );
+        let in_private = private.path();
+        for (method, path, body) in [
+            ("POST", format!("{server}/direct"), json!({ "users": ["zoe"] })),
+            ("POST", format!("{server}/channels"), json!({ "name": "new", "members": ["zoe"] })),
+            ("PUT", format!("{in_private}/members/zoe"), json!({})),
+            ("PUT", format!("{in_private}/grants/zoe"), json!({ "allow": ["read"] })),
+        ] {
+            assert_kind(&send(&ada, method, &path, body).await, 409, "not-a-member");
+        }
+        for method in ["PUT", "DELETE"] {
+            assert_eq!(status(&ada, method, &format!("{server}/members/reader")).await, 403);
+        }
+        for method in ["DELETE", "PUT"] {
+            done(&it.admin, method, &format!("{server}/members/eve")).await;
+            assert_eq!(post(&it.user(1, "eve"), &it.channel).await, 403);
+        }
+        ok(&it.admin, "PATCH", &server, json!({ "members_only": false })).await;
+        assert_eq!(next_frame(&mut me).await["type"], "channel_added");
+        assert_eq!(post(&zoe, &it.channel).await, 201);
+    });
+}
+
+#[test]
+fn a_removal_ends_sockets_schedules_and_jobs_on_every_node_and_joining_revives_nothing() {
+    run(180, async {
+        let it = open_team(3).await;
+        it.admit_only(&["ada", "cy"]).await;
+        let (server, id, ada) = (it.server(), &it.channel.server, it.user(1, "ada"));
+        let cy = [1, 2, 3].map(|node| it.user(node, "cy"));
+        let private = create_private(&ada, id, &["cy"]).await;
+        let direct = open_direct(&ada, id, &["cy"]).await;
+        let all = [&it.channel, &private, &direct];
+        ok(&it.admin, "PUT", &format!("{server}/agents/bot"), json!({ "kind": "worker" })).await;
+        let later = json!({ "message": "later", "deliver_at": (now() + 3_600) * 1_000 });
+        for channel in all {
+            for api in [&ada, &cy[0]] {
+                assert_eq!(send(api, "POST", &channel.messages(), later.clone()).await.status, 202);
+            }
+        }
+        let call = json!({ "message": "/bot hello" });
+        assert_eq!(send(&cy[0], "POST", &private.messages(), call).await.status, 201);
+        let (single, mut me) = (it.socket(&cy[1]).await, me_socket(&cy[1]).await);
+        let mut many = cy[2].connect_many("cy").await.unwrap();
+        join(&mut many, &direct).await;
+
+        for _ in 0..2 {
+            done(&cy[0], "DELETE", &format!("{server}/members/cy")).await;
+        }
+        assert_eq!(close_code(single).await, 4403);
+        assert_eq!(next(&mut many, "left", &direct).await["status"], 404);
+        let mut listed = vec![&private.channel, &direct.channel];
+        while !listed.is_empty() {
+            let frame = next_frame(&mut me).await;
+            listed.retain(|id| frame != json!({ "type": "channel_removed", "channel": id }));
+        }
+        let cancelled = wait_until("the cancellations", SOON, || async {
+            let mut left = field(&it.admin, &format!("{}/jobs", private.path()), "state").await;
+            for channel in all {
+                let path = format!("{}/scheduled", channel.path());
+                left.extend(field(&it.admin, &path, "username").await);
+            }
+            (left == ["cancelled", "ada", "ada", "ada"]).then_some(()).ok_or(format!("{left:?}"))
+        });
+        cancelled.await.unwrap();
+        let shown = ok(&ada, "GET", &direct.path(), Value::Null).await;
+        assert_eq!([&shown["users"], &shown["former_users"]], [&json!(["ada", "cy"]), &json!(["cy"])]);
+        assert_eq!(field(&ada, &format!("{}/members", direct.path()), "username").await, ["ada"]);
+
+        done(&it.admin, "PUT", &format!("{server}/members/cy")).await;
+        assert_eq!(post(&ada, &direct).await, 201);
+        for api in &cy {
+            for (channel, expected) in all.into_iter().zip([201, 404, 404]) {
+                assert_eq!(post(api, channel).await, expected);
+            }
+            assert_eq!(ok(api, "GET", "/api/me/channels", Value::Null).await, json!([]));
+        }
+        assert_eq!(open_direct(&cy[1], id, &["ada"]).await, direct);
+        assert_eq!(post(&cy[2], &direct).await, 201);
+    });
+}
+
+#[test]
+fn a_removal_from_more_channels_than_one_command_holds_is_finished_and_erased() {
+    run(240, async {
+        let it = open_team(1).await;
+        let (id, name) = (&it.channel.server, &erasure::text("gone"));
+        let members = [name.as_str()];
+        let creations = (0..10).map(|_| async {
+            for _ in 0..26 {
+                create_private(&it.admin, id, &members).await;
+            }
+        });
+        futures_util::future::join_all(creations).await;
+        let last = create_private(&it.admin, id, &members).await;
+        let user = it.user(1, name);
+        erasure::wait_for_files(&it.cluster, 1, &["gone"], true).await;
+        let invites = format!("{}/invites", it.server());
+        let manager = it.user(1, &format!("{name} --allow manage"));
+        assert_eq!(status(&manager, "POST", &invites).await, 201);
+        for method in ["PUT", "DELETE"] {
+            done(&user, method, "/api/me/blocks/eve").await;
+            let member = format!("{}/members/{}", it.server(), percent_encode(name));
+            done(&it.admin, method, &member).await;
+        }
+        assert_eq!(status(&user, "GET", &last.messages()).await, 404);
+        assert_eq!(ok(&user, "GET", "/api/me/channels", Value::Null).await, json!([]));
+        assert_eq!(ok(&it.admin, "GET", &invites, Value::Null).await, json!([]));
+        // Rows that the removal rewrites later need another round.
+        let erased = wait_until("the name leaves the files", SOON * 3, || async {
+            erasure::request_erasure(&it.admin).await;
+            erasure::wait_erased(&it.admin, 1).await;
+            let found = Files::read(it.cluster.data_dir(1)).with(name).len();
+            (found == 0).then_some(()).ok_or(format!("{found} files"))
+        });
+        erased.await.unwrap();
+    });
+}
