@@ -32,6 +32,7 @@ pub mod server_members;
 pub mod servers;
 pub mod shares;
 pub mod state;
+pub mod subscriptions;
 mod user_list;
 pub mod web;
 pub mod work;

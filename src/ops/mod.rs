@@ -22,6 +22,7 @@ pub mod membership;
 pub mod objects;
 pub mod pools;
 pub mod post;
+pub mod push;
 pub mod quota;
 pub mod read;
 pub mod reloads;
@@ -31,6 +32,7 @@ pub mod server_members;
 pub mod signal;
 pub mod state;
 pub mod subscribe;
+pub mod subscriptions;
 pub mod work;
 
 use std::sync::Arc;

@@ -67,6 +67,16 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE S/agents/{name}", "{}", "~username"),
     ("POST S/agents/{name}/claim", "{}", "~username"),
     ("POST /api/agents/{name}/claim", "{}", "~username"),
+    ("PUT /api/subscriptions/{name}", "{}", "direct ~username"),
+    ("DELETE /api/subscriptions/{name}", "{}", "~username"),
+    ("POST /api/subscriptions/{name}/pull", "{}", "~username"),
+    ("POST /api/subscriptions/{name}/ack", r#"{"receipts":[]}"#, "~username"),
+    ("POST /api/subscriptions/{name}/nack", r#"{"receipts":[]}"#, "~username"),
+    ("PUT S/subscriptions/{name}", "{}", "direct ~username"),
+    ("DELETE S/subscriptions/{name}", "{}", "~username"),
+    ("POST S/subscriptions/{name}/pull", "{}", "~username"),
+    ("POST S/subscriptions/{name}/ack", r#"{"receipts":[]}"#, "~username"),
+    ("POST S/subscriptions/{name}/nack", r#"{"receipts":[]}"#, "~username"),
     ("DELETE C/scheduled/{scheduled}", "{}", ""),
     ("PUT /api/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
     ("PUT S/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
@@ -99,7 +109,8 @@ const FRAMES: &[(&str, &str)] = &[
 const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api base began cluster_id data delete end entries groups id index \
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
     Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
-    system_prompt triggers until usage wait_ms external_id code";
+    system_prompt triggers until usage wait_ms \
+    delay_ms endpoint events_max from receipts types external_id code";
 /// The limits that only one route knows. Released programs may send these names to others, which ignore them.
 const OWN_LIMITS: [&str; 3] = ["expires_at", "uses_max", "former_users"];
 
@@ -222,8 +233,9 @@ fn the_tables_list_every_write_and_every_input() {
             .into_iter()
             .flat_map(|it| it.keys().cloned());
         for name in fields.chain(parameters.map(|it| it["name"].as_str().unwrap().to_owned())) {
-            let is_listed =
-                restrictions().contains_key(&name) || OWN_LIMITS.contains(&&*name) || UNRESTRICTING.split(' ').any(|it| it == name);
+            let is_listed = restrictions().contains_key(&name)
+                || OWN_LIMITS.contains(&&*name)
+                || UNRESTRICTING.split(' ').any(|it| it == name);
             assert!(
                 is_listed,
                 "does {name} of {method} {path} restrict a write?"

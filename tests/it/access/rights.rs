@@ -24,6 +24,7 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         _ if ["/api", "/livez", "/readyz"].contains(&path) => return None,
         "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
+        _ if has("/subscriptions") => "manage",
         _ if has("/jobs/{job}/") => return None,
         _ if path.ends_with("/claim") => "work",
         _ if has("/blocks") || has("/accept") => "a user",
@@ -59,7 +60,10 @@ fn needs_anonymous_manage(method: &str, path: &str) -> bool {
     .any(|last| path.ends_with(last));
     let is_dev_change = ["/api/dev/nodes", "/api/dev/nodes/{node}"].contains(&path);
     method != "GET"
-        && (is_object || path.starts_with("/api/cluster/") || is_dev_change)
+        && (is_object
+            || path.contains("/subscriptions/")
+            || path.starts_with("/api/cluster/")
+            || is_dev_change)
         && path != "/api/cluster/upgrade"
 }
 
@@ -127,7 +131,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                 let body = if path.ends_with("/direct") {
                     r#"{"users":["bea"]}"#
                 } else if method.starts_with('P') {
-                    r#"{"message":"new","seq":1,"kind":"worker","code":""}"#
+                    r#"{"message":"new","seq":1,"kind":"worker","receipts":[],"code":""}"#
                 } else {
                     ""
                 };
@@ -154,7 +158,11 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                         [200, 202, 204, 400, 409].contains(&answer.status),
                         "{route}"
                     );
-                } else if manages && ["/api/dev/", "/claim", "/accept"].iter().any(|it| path.contains(it)) {
+                } else if manages
+                    && ["/api/dev/", "{name}/", "/accept"]
+                        .iter()
+                        .any(|it| path.contains(it))
+                {
                     assert_eq!(answer.status, 404, "{route}");
                 } else if manages {
                     assert!((200..300).contains(&answer.status), "{route}");
@@ -212,7 +220,10 @@ fn no_route_answers_without_its_right() {
                     continue;
                 }
                 // A socket of many channels needs its rights when it joins them.
-                match [needed, "manage"].contains(right) || path == "/api/connect" || needed == "a user" {
+                match [needed, "manage"].contains(right)
+                    || path == "/api/connect"
+                    || needed == "a user"
+                {
                     true => assert!(
                         ![401, 403].contains(&answer.status),
                         "{method} {path} with {right}"

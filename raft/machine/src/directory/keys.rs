@@ -54,6 +54,10 @@
 //! | `3f` scope, name | an agent of a server |
 //! | `40` day u64 BE, caller (16 bytes) | the number of calls of an agent by a user |
 //! | `40` day u64 BE, caller, message (16 bytes each) | a counted call |
+//! | `41` scope | the subscriptions of a server or of the cluster |
+//! | `42` scope, subscription (16 bytes), group u64 BE | a deleted channel that the subscription has not reported |
+//! | `43` | the revision of the last change to a subscription |
+//! | `44` | the number of deleted channels that subscriptions have reported |
 //! | `48` object | exists if the server is for members only |
 //! | `49` | exists once a server has been for members only |
 //! | `4a` | the counts of removals from servers |
@@ -120,6 +124,10 @@ const QUOTA_CHANGE_TAG: u8 = 0x3c;
 const REPLACED_TAG: u8 = 0x3e;
 const AGENT_TAG: u8 = 0x3f;
 const AGENT_CALLS_TAG: u8 = 0x40;
+const SUBSCRIPTIONS_TAG: u8 = 0x41;
+const UNDELIVERED_TAG: u8 = 0x42;
+const SUBSCRIPTION_REVISION_TAG: u8 = 0x43;
+const ACKNOWLEDGED_DELETIONS_TAG: u8 = 0x44;
 const HAS_MEMBERS_ONLY_TAG: u8 = 0x49;
 const REMOVAL_COUNTS_TAG: u8 = 0x4a;
 const REMOVAL_TAG: u8 = 0x4b;
@@ -315,6 +323,33 @@ pub(super) fn all_agent_calls() -> KeyRange {
     KeyRange::with_prefix(vec![AGENT_CALLS_TAG], None)
 }
 
+pub(super) fn subscriptions(scope: Scope) -> Vec<u8> {
+    scoped(SUBSCRIPTIONS_TAG, scope, &[])
+}
+
+pub(super) fn all_subscriptions() -> KeyRange {
+    KeyRange::with_prefix(vec![SUBSCRIPTIONS_TAG], None)
+}
+
+/// Returns the key of a subscription's deleted channel, or without a group the prefix of all of them.
+pub(super) fn undelivered(scope: Scope, subscription: &[u8; 16], group: Option<u64>) -> Vec<u8> {
+    let mut key = scoped(UNDELIVERED_TAG, scope, subscription);
+    key.extend(group.into_iter().flat_map(u64::to_be_bytes));
+    key
+}
+
+pub(super) fn all_undelivered(after: Option<&[u8]>) -> KeyRange {
+    KeyRange::with_prefix(vec![UNDELIVERED_TAG], after)
+}
+
+pub(super) fn subscription_revision() -> Vec<u8> {
+    vec![SUBSCRIPTION_REVISION_TAG]
+}
+
+pub(super) fn acknowledged_deletions() -> Vec<u8> {
+    vec![ACKNOWLEDGED_DELETIONS_TAG]
+}
+
 pub(super) fn quota_revision() -> Vec<u8> {
     vec![QUOTA_REVISION_TAG]
 }
@@ -485,6 +520,7 @@ pub(super) fn leftovers(object: Object) -> Vec<Vec<u8>> {
         ];
         prefixes.extend(of_channels.map(|tag| key(tag, &[&[2], &server])));
         prefixes.push(key(CHANNEL_TAG, &[&server]));
+        prefixes.push(scoped(UNDELIVERED_TAG, object.scope(), &[]));
         prefixes.push(invite(server, &[]));
     }
     prefixes.sort();

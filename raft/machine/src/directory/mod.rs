@@ -30,6 +30,7 @@ pub mod roster;
 pub mod rules;
 pub mod server_members;
 pub mod settings;
+pub mod subscriptions;
 #[cfg(test)]
 mod tests;
 pub mod visibility;
@@ -102,6 +103,8 @@ pub const QUOTA_LEVEL: u32 = 11;
 pub const REPLACEMENT_LEVEL: u32 = 11;
 /// The feature level that introduced leases, streamed replies and the agents of servers.
 pub const WORK_LEVEL: u32 = 11;
+/// The feature level that introduced durable subscriptions.
+pub const SUBSCRIPTIONS_LEVEL: u32 = 11;
 /// The feature level that introduced the members of servers, invitations, blocks and external ids.
 pub const PEOPLE_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.

@@ -10,7 +10,10 @@ fn nothing_of_a_blocked_user_reaches_the_blocker_s_list() {
         let it = open_team(3).await;
         let (id, server) = (&it.channel.server, it.server());
         let (ada, eve) = (it.user(1, "ada"), it.user(2, "eve"));
-        let (pair, group) = (open_direct(&eve, id, &["ada"]).await, open_direct(&eve, id, &["ada", "cy"]).await);
+        let (pair, group) = (
+            open_direct(&eve, id, &["ada"]).await,
+            open_direct(&eve, id, &["ada", "cy"]).await,
+        );
         let own = create_private(&eve, id, &[]).await;
         done(&ada, "PUT", &format!("{}/bans/eve", pair.path())).await;
         done(&ada, "DELETE", &format!("{}/members/ada", group.path())).await;
@@ -21,25 +24,53 @@ fn nothing_of_a_blocked_user_reaches_the_blocker_s_list() {
         let elsewhere = it.admin.new_channel().await.unwrap().server;
         let with_ada = json!({ "name": "talk", "private": true, "members": ["ada"] });
         for (method, path, body) in [
-            ("POST", format!("{server}/direct"), json!({ "users": ["ada"] })),
-            ("POST", format!("/api/servers/{elsewhere}/direct"), json!({ "users": ["ada", "cy"] })),
+            (
+                "POST",
+                format!("{server}/direct"),
+                json!({ "users": ["ada"] }),
+            ),
+            (
+                "POST",
+                format!("/api/servers/{elsewhere}/direct"),
+                json!({ "users": ["ada", "cy"] }),
+            ),
             ("POST", format!("{server}/channels"), with_ada.clone()),
             ("PUT", format!("{}/members/ada", own.path()), json!({})),
-            ("PUT", format!("{}/members/ada?username=cy", own.path()), json!({})),
-            ("PUT", format!("{}/grants/ada", own.path()), json!({ "allow": ["read"] })),
+            (
+                "PUT",
+                format!("{}/members/ada?username=cy", own.path()),
+                json!({}),
+            ),
+            (
+                "PUT",
+                format!("{}/grants/ada", own.path()),
+                json!({ "allow": ["read"] }),
+            ),
         ] {
             assert_kind(&send(&eve, method, &path, body).await, 403, "banned");
         }
-        assert_eq!(ok(&ada, "GET", "/api/me/channels", Value::Null).await, json!([]));
+        assert_eq!(
+            ok(&ada, "GET", "/api/me/channels", Value::Null).await,
+            json!([])
+        );
 
         let (boss, direct) = (it.user(3, "eve --allow manage"), format!("{server}/direct"));
         let import = [("accord-import", "true")];
-        let opened = boss.post_json(&direct, &json!({ "users": ["ada"] }), &import).await;
+        let opened = boss
+            .post_json(&direct, &json!({ "users": ["ada"] }), &import)
+            .await;
         assert_kind(&opened.unwrap(), 403, "banned");
         ok(&boss, "POST", &format!("{server}/channels"), with_ada).await;
         done(&ada, "DELETE", "/api/me/blocks/eve").await;
-        assert!(field(&ada, "/api/me/channels", "id").await.contains(&group.channel));
-        assert_eq!(post(&eve, &open_direct(&eve, id, &["ada"]).await).await, 201);
+        assert!(
+            field(&ada, "/api/me/channels", "id")
+                .await
+                .contains(&group.channel)
+        );
+        assert_eq!(
+            post(&eve, &open_direct(&eve, id, &["ada"]).await).await,
+            201
+        );
     });
 }
 
@@ -54,12 +85,21 @@ fn a_block_closes_every_route_of_the_conversations_of_two_until_either_form_is_l
             open_direct(&eve, &elsewhere, &["ada"]).await,
         ];
         let socket = eve.connect(&pairs[1], "eve").await.unwrap();
-        let (block, ban) = ("/api/me/blocks/eve", format!("{}/bans/eve", pairs[0].path()));
+        let (block, ban) = (
+            "/api/me/blocks/eve",
+            format!("{}/bans/eve", pairs[0].path()),
+        );
         done(&ada, "PUT", block).await;
         assert_eq!(close_code(socket).await, 4403);
-        for (method, path) in routes().into_iter().filter(|it| it.1.contains("{server}/channels/")) {
+        for (method, path) in routes()
+            .into_iter()
+            .filter(|it| it.1.contains("{server}/channels/"))
+        {
             // The blocked user may block in turn, and the actions of a job need only its lease.
-            if !["/bans", "/grants", "/jobs/{job}/"].iter().any(|it| path.contains(it)) {
+            if !["/bans", "/grants", "/jobs/{job}/"]
+                .iter()
+                .any(|it| path.contains(it))
+            {
                 let answer = send(&eve, method, &target(path, &pairs[1]), Value::Null).await;
                 assert_kind(&answer, 403, "banned");
             }
@@ -77,15 +117,32 @@ fn a_block_closes_every_route_of_the_conversations_of_two_until_either_form_is_l
         }
 
         assert_eq!(status(&ada, "PUT", "/api/me/blocks/ada").await, 400);
-        assert_eq!(status(&eve, "PUT", "/api/me/blocks/cy?username=ada").await, 403);
-        assert_eq!(status(&eve, "GET", "/api/me/blocks?username=ada").await, 403);
+        assert_eq!(
+            status(&eve, "PUT", "/api/me/blocks/cy?username=ada").await,
+            403
+        );
+        assert_eq!(
+            status(&eve, "GET", "/api/me/blocks?username=ada").await,
+            403
+        );
         for user in ["cy", "bea"] {
-            done(&it.admin, "PUT", &format!("/api/me/blocks/{user}?username=ada")).await;
+            done(
+                &it.admin,
+                "PUT",
+                &format!("/api/me/blocks/{user}?username=ada"),
+            )
+            .await;
         }
         // A backend of one server changes no block in the others.
-        let tenant = format!("app --allow read,write,impersonate --server {}", it.channel.server);
+        let tenant = format!(
+            "app --allow read,write,impersonate --server {}",
+            it.channel.server
+        );
         done(&it.user(1, &tenant), "PUT", &format!("{ban}?username=ada")).await;
-        assert_eq!([post(&eve, &pairs[0]).await, post(&eve, &pairs[1]).await], [403, 201]);
+        assert_eq!(
+            [post(&eve, &pairs[0]).await, post(&eve, &pairs[1]).await],
+            [403, 201]
+        );
         let blocked = field(&it.admin, "/api/me/blocks?username=ada", "username").await;
         assert_eq!(blocked, ["bea", "cy"]);
     });

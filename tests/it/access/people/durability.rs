@@ -27,12 +27,19 @@ fn members_invitations_blocks_and_external_ids_survive_a_restore() {
         ] {
             stdout(typed(&cluster, line).await);
         }
-        assert_ends(&typed(&cluster, "members Acme --remove ..").await, 2, "cannot be");
+        assert_ends(
+            &typed(&cluster, "members Acme --remove ..").await,
+            2,
+            "cannot be",
+        );
         backups.json(&cluster, "create").await;
 
         let restored = backups.restored(1, &[]).await;
         assert_eq!(stdout(typed(&restored, create).await), server);
-        assert_eq!(stdout(typed(&restored, "blocks --user ada").await), "USER  NAME\neve\n");
+        assert_eq!(
+            stdout(typed(&restored, "blocks --user ada").await),
+            "USER  NAME\neve\n"
+        );
         stdout(typed(&restored, &format!("join --user dan {code}")).await);
         let refused = typed(&restored, &format!("join --user fay {code}")).await;
         assert!(String::from_utf8_lossy(&refused.stderr).contains("number of uses"));
@@ -51,16 +58,25 @@ fn an_import_admits_nobody_whom_the_exported_server_refused() {
     run(180, async {
         let it = open_team(1).await;
         let command = async |words: &[&str], input: &str| {
-            finish(accord(&it.cluster, words).env("ACCORD_TOKEN", &it.key), input).await
+            finish(
+                accord(&it.cluster, words).env("ACCORD_TOKEN", &it.key),
+                input,
+            )
+            .await
         };
         let team = json!({ "name": "Acme", "members_only": true, "external_id": "acme" });
         let created = ok(&it.admin, "POST", "/api/servers", team).await;
         let id = created["id"].as_str().unwrap();
-        let (server, ada, cy) = (format!("/api/servers/{id}"), it.user(1, "ada"), it.user(1, "cy"));
+        let (server, ada, cy) = (
+            format!("/api/servers/{id}"),
+            it.user(1, "ada"),
+            it.user(1, "cy"),
+        );
         for user in ["ada", "cy"] {
             done(&it.admin, "PUT", &format!("{server}/members/{user}")).await;
         }
-        let plans = json!({ "name": "plans", "private": true, "members": ["ada"], "external_id": "p" });
+        let plans =
+            json!({ "name": "plans", "private": true, "members": ["ada"], "external_id": "p" });
         ok(&it.admin, "POST", &format!("{server}/channels"), plans).await;
         assert_eq!(post(&cy, &open_direct(&cy, id, &["ada"]).await).await, 201);
         done(&it.admin, "DELETE", &format!("{server}/members/cy")).await;
@@ -75,7 +91,10 @@ fn an_import_admits_nobody_whom_the_exported_server_refused() {
         }
         let servers = ok(&ada, "GET", "/api/servers", Value::Null).await;
         let servers = &servers.as_array().unwrap()[1..];
-        assert_eq!(crate::changes::column(servers, "external_id"), json!([null, "acme"]));
+        assert_eq!(
+            crate::changes::column(servers, "external_id"),
+            json!([null, "acme"])
+        );
         for server in servers {
             assert_eq!(server["members_only"], true);
             let path = format!("/api/servers/{}/channels", server["id"].as_str().unwrap());
@@ -84,7 +103,10 @@ fn an_import_admits_nobody_whom_the_exported_server_refused() {
             assert_eq!(channels[0]["external_id"], "p");
             assert_eq!(channels[1]["former_users"], json!(["cy"]));
             let messages = reference(&channels[1]).messages();
-            assert_eq!(ok(&ada, "GET", &messages, Value::Null).await[0]["username"], "cy");
+            assert_eq!(
+                ok(&ada, "GET", &messages, Value::Null).await[0]["username"],
+                "cy"
+            );
             assert_eq!(status(&cy, "GET", &messages).await, 404);
         }
     });

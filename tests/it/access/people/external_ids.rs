@@ -6,7 +6,10 @@ use super::*;
 fn an_external_id_finds_its_object_until_that_is_deleted() {
     run(180, async {
         let it = open_team(3).await;
-        let (ada, other) = (it.user(1, "ada"), it.cluster.api(2).with_token(Some(&it.key)));
+        let (ada, other) = (
+            it.user(1, "ada"),
+            it.cluster.api(2).with_token(Some(&it.key)),
+        );
         for (list, restriction) in [
             ("/api/servers".to_owned(), "members_only"),
             (format!("{}/channels", it.server()), "private"),
@@ -28,8 +31,15 @@ fn an_external_id_finds_its_object_until_that_is_deleted() {
             assert_eq!(lookup(&ada, "doc%2F42").await, json!([]));
             assert_problem(&send(&ada, "POST", &list, body.clone()).await, 403);
             let open = json!({ "name": "Untitled", "external_id": "doc/42", restriction: false });
-            assert_kind(&send(&it.admin, "POST", &list, open).await, 409, "external-id-taken");
-            assert_problem(&send(&it.admin, "PATCH", &path, json!({ "external_id": "new" })).await, 400);
+            assert_kind(
+                &send(&it.admin, "POST", &list, open).await,
+                409,
+                "external-id-taken",
+            );
+            assert_problem(
+                &send(&it.admin, "PATCH", &path, json!({ "external_id": "new" })).await,
+                400,
+            );
             for id in [json!(""), json!("x".repeat(256)), json!(42)] {
                 let invalid = json!({ "name": "Untitled", "external_id": id });
                 assert_problem(&send(&it.admin, "POST", &list, invalid).await, 400);

@@ -12,7 +12,13 @@ async fn accept(api: &Api, code: &Value) -> Response {
 }
 
 async fn create(it: &Guarded, limits: Value) -> Value {
-    let answer = send(&it.admin, "POST", &format!("{}/invites", it.server()), limits).await;
+    let answer = send(
+        &it.admin,
+        "POST",
+        &format!("{}/invites", it.server()),
+        limits,
+    )
+    .await;
     assert_eq!(answer.status, 201, "{}", answer.text());
     answer.json().unwrap()
 }
@@ -23,7 +29,9 @@ fn an_invitation_admits_exactly_its_number_of_users_through_all_nodes() {
         let it = Guarded::start(3, NO_RATES).await;
         let mut invite = create(&it, json!({ "uses_max": 2 })).await;
         let code = invite.as_object_mut().unwrap().remove("code").unwrap();
-        let users: Vec<_> = (0..6).map(|number| it.user(1 + number % 3, &format!("user{number}"))).collect();
+        let users: Vec<_> = (0..6)
+            .map(|number| it.user(1 + number % 3, &format!("user{number}")))
+            .collect();
         let answers = join_all(users.iter().map(|api| accept(api, &code))).await;
         for (api, answer) in users.iter().zip(&answers) {
             if answer.status == 200 {
@@ -36,11 +44,17 @@ fn an_invitation_admits_exactly_its_number_of_users_through_all_nodes() {
             }
         }
         let server = it.server();
-        assert_eq!(field(&it.admin, &format!("{server}/members"), "username").await.len(), 2);
+        assert_eq!(
+            field(&it.admin, &format!("{server}/members"), "username")
+                .await
+                .len(),
+            2
+        );
         invite["uses"] = json!(2);
         let listed = ok(&it.admin, "GET", &format!("{server}/invites"), Value::Null).await;
         assert_eq!(listed, json!([invite]));
-        it.audited(r#""POST /api/invites/accept","status":200"#).await;
+        it.audited(r#""POST /api/invites/accept","status":200"#)
+            .await;
         assert!(!it.audit().contains(code.as_str().unwrap()));
     });
 }
@@ -63,15 +77,28 @@ fn a_refusal_names_its_cause() {
         for wrong in ["", "not a code", &code[..40], &"A".repeat(43)] {
             assert_kind(&accept(&ada, &json!(wrong)).await, 404, "unknown-invite");
         }
-        it.rule("PUT", &format!("{}/bans/eve", it.server()), &[]).await;
-        assert_kind(&accept(&it.user(1, "eve"), &open["code"]).await, 403, "banned");
+        it.rule("PUT", &format!("{}/bans/eve", it.server()), &[])
+            .await;
+        assert_kind(
+            &accept(&it.user(1, "eve"), &open["code"]).await,
+            403,
+            "banned",
+        );
         assert_problem(&accept(&it.cluster.api(1), &open["code"]).await, 401);
         assert_problem(&accept(&it.admin, &open["code"]).await, 400);
         let for_bea = "/api/invites/accept?username=bea";
-        assert_problem(&send(&ada, "POST", for_bea, json!({ "code": code })).await, 403);
+        assert_problem(
+            &send(&ada, "POST", for_bea, json!({ "code": code })).await,
+            403,
+        );
         ok(&it.admin, "POST", for_bea, json!({ "code": code })).await;
         for _ in 0..2 {
-            done(&it.admin, "DELETE", &format!("{invites}/{}", open["id"].as_str().unwrap())).await;
+            done(
+                &it.admin,
+                "DELETE",
+                &format!("{invites}/{}", open["id"].as_str().unwrap()),
+            )
+            .await;
         }
         assert_kind(&accept(&ada, &open["code"]).await, 404, "unknown-invite");
         let expired = wait_until("the expiry", SOON, || async {

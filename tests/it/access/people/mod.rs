@@ -26,7 +26,12 @@ impl Guarded {
         let server = ok(&self.admin, "PATCH", &self.server(), closed).await;
         assert_eq!(server["members_only"], true);
         for user in users {
-            done(&self.admin, "PUT", &format!("{}/members/{user}", self.server())).await;
+            done(
+                &self.admin,
+                "PUT",
+                &format!("{}/members/{user}", self.server()),
+            )
+            .await;
         }
     }
 }

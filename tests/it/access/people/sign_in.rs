@@ -18,10 +18,16 @@ fn a_configured_manager_needs_no_rights_claim_and_the_page_may_reach_the_provide
         );
         let page = anyone.get("/").await.unwrap();
         let policy = page.header("content-security-policy").unwrap();
-        assert!(policy.ends_with(" https://id.test https://tokens.test"), "{policy}");
+        assert!(
+            policy.ends_with(" https://id.test https://tokens.test"),
+            "{policy}"
+        );
 
         let team = json!({ "name": "Team", "members_only": true });
-        assert_problem(&send(&it.user(1, "bea"), "POST", "/api/servers", team.clone()).await, 403);
+        assert_problem(
+            &send(&it.user(1, "bea"), "POST", "/api/servers", team.clone()).await,
+            403,
+        );
         let server = ok(&ada, "POST", "/api/servers", team).await;
         assert_eq!(server["members_only"], true);
         let members = format!("/api/servers/{}/members", server["id"].as_str().unwrap());

@@ -16,6 +16,7 @@ mod profile;
 mod replace;
 mod rule;
 mod server_member;
+mod subscription;
 mod update;
 
 pub use admit::*;
@@ -34,6 +35,7 @@ pub use profile::*;
 pub use replace::*;
 pub use rule::*;
 pub use server_member::*;
+pub use subscription::*;
 pub use update::*;
 
 use super::{Head, keys};
@@ -71,6 +73,9 @@ commands! {
         Replace(Replace),
         SetAgent(SetAgent<'a>),
         CountCall(CountCall),
+        Subscribe(Subscribe<'a>),
+        Unsubscribe(Unsubscribe<'a>),
+        AcknowledgeDeletion(AcknowledgeDeletion),
         AddToServer(AddToServer<'a>),
         RemoveFromServer(RemoveFromServer<'a>),
         ContinueRemoval(ContinueRemoval),

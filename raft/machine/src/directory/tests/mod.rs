@@ -5,6 +5,7 @@ mod lifecycle;
 mod membership;
 mod people;
 mod relations;
+mod subscriptions;
 
 use std::collections::BTreeMap;
 

@@ -107,7 +107,11 @@ fn block<'a>(blocker: &'a str, blocked: &'a str, is_on: bool) -> Command<'a> {
 }
 
 #[track_caller]
-fn assert_result<O: Operation>(directory: &mut Directory, command: Command<'_>, result: OpResult<O>) {
+fn assert_result<O: Operation>(
+    directory: &mut Directory,
+    command: Command<'_>,
+    result: OpResult<O>,
+) {
     assert_eq!(directory.ask(&[command]), [Response::of::<O>(&result)]);
 }
 
@@ -120,7 +124,8 @@ fn rights(directory: &Directory, user: &str, number: u16) -> u8 {
 fn own_rows(directory: &Directory) -> Vec<crate::Row> {
     let (from, to) = (Bound::Included(&[0x48][..]), Bound::Excluded(&[0x50][..]));
     let rows = directory.rows();
-    rows.scan(Table::State, from, to, Order::Ascending, 100).unwrap()
+    rows.scan(Table::State, from, to, Order::Ascending, 100)
+        .unwrap()
 }
 
 #[test]
@@ -148,7 +153,10 @@ fn golden_commands_and_rows() {
     let expected = [
         (of_server(0x48, &[]), vec![1]),
         (vec![0x49], vec![1]),
-        (of_server(0x4c, &HASH.id()), [&[1][..], &stored_invite].concat()),
+        (
+            of_server(0x4c, &HASH.id()),
+            [&[1][..], &stored_invite].concat(),
+        ),
         (of_server(0x4d, &[]), b"\x01\x04acme".to_vec()),
         (b"\x4e\x00\x01ab".to_vec(), vec![1]),
         (b"\x4fa".to_vec(), vec![1, 1, 0, 2]),
@@ -178,16 +186,23 @@ fn only_members_who_have_not_blocked_the_sponsor_are_added() {
     assert_result::<CreateAdmitting<'_>>(&mut directory, with_cy(), Err(Blocked));
     assert_eq!(channel(directory.rows(), &ids(1).1).unwrap(), None);
     directory.ask(&[join, block("cy", "ada", false), with_cy()]);
-    assert_eq!([0, 1].map(|it| rights(&directory, "cy", it)), [READ | WRITE; 2]);
+    assert_eq!(
+        [0, 1].map(|it| rights(&directory, "cy", it)),
+        [READ | WRITE; 2]
+    );
 }
 
 #[test]
 fn a_former_user_returns_to_a_conversation_only_by_opening_it_or_as_a_member() {
     let mut directory = team(false);
-    let [by_ada, by_cy] = [["ada", "cy"], ["cy", "ada"]].map(|it| create(0, Visibility::Direct, &it));
+    let [by_ada, by_cy] =
+        [["ada", "cy"], ["cy", "ada"]].map(|it| create(0, Visibility::Direct, &it));
     directory.ask(&[ADD, by_ada.clone()]);
     for (commands, expected) in [
-        (vec![REMOVE, by_ada.clone(), change(0, Change::Join { head: 0 })], 0),
+        (
+            vec![REMOVE, by_ada.clone(), change(0, Change::Join { head: 0 })],
+            0,
+        ),
         (vec![ADD], 0),
         (vec![by_ada], READ | WRITE),
         (vec![REMOVE], 0),
@@ -204,7 +219,13 @@ fn a_former_user_returns_to_a_conversation_only_by_opening_it_or_as_a_member() {
 #[test]
 fn a_removal_ends_channel_grants_from_before_relations() {
     let mut directory = Directory::with_nodes(1, &[1]);
-    let rule = |scope, change| Command::ChangeRule(ChangeRule { user: "cy", scope, change });
+    let rule = |scope, change| {
+        Command::ChangeRule(ChangeRule {
+            user: "cy",
+            scope,
+            change,
+        })
+    };
     let (own, other) = (Scope::Channel(SERVER, [2; 16]), Scope::Server([3; 16]));
     directory.ask(&[
         create_server(1, "team"),
@@ -214,9 +235,15 @@ fn a_removal_ends_channel_grants_from_before_relations() {
         REMOVE,
     ]);
     let left = rules::of_user(directory.rows(), "cy").unwrap();
-    let left: Vec<_> = left.iter().map(|it| (it.scope, it.rights, it.is_banned)).collect();
+    let left: Vec<_> = left
+        .iter()
+        .map(|it| (it.scope, it.rights, it.is_banned))
+        .collect();
     assert_eq!(left, [(own, 0, true), (other, READ, false)]);
-    assert_eq!(rules::listed(directory.rows(), List::Grants, own, "", 9).unwrap(), []);
+    assert_eq!(
+        rules::listed(directory.rows(), List::Grants, own, "", 9).unwrap(),
+        []
+    );
 }
 
 #[test]
@@ -257,7 +284,10 @@ fn an_invitation_admits_as_many_users_as_it_says() {
 fn a_full_list_drops_only_invitations_that_have_ended() {
     let rows = Rows::default();
     let (mut rows, mut head) = (Overlay::new(&rows), Head::default());
-    let mut state = State { rows: &mut rows, head: &mut head };
+    let mut state = State {
+        rows: &mut rows,
+        head: &mut head,
+    };
     create_server(1, "team").apply(&mut state).unwrap();
     let numbered = |number: usize, uses_max| {
         let mut hash = HASH;
@@ -272,7 +302,10 @@ fn a_full_list_drops_only_invitations_that_have_ended() {
         invites::store(state.rows, SERVER, &invite);
     }
     let results = [0, 1].map(|it| numbered(INVITES_MAX + it, None).apply(&mut state).unwrap());
-    assert_eq!(results, [Ok(()), Err(ServerMemberRejection::TooManyInvites)]);
+    assert_eq!(
+        results,
+        [Ok(()), Err(ServerMemberRejection::TooManyInvites)]
+    );
 }
 
 #[derive(Debug, Clone)]
@@ -286,7 +319,11 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     // These lie on both sides of the first command's last row.
     let channel = || prop::sample::select(vec![0, CHANNELS - 2, CHANNELS - 1]);
-    let changes = vec![Change::Join { head: 0 }, Change::Leave { head: 0 }, Change::Ban(true)];
+    let changes = vec![
+        Change::Join { head: 0 },
+        Change::Leave { head: 0 },
+        Change::Ban(true),
+    ];
     prop_oneof![
         1 => Just(Step::Remove),
         1 => Just(Step::Continue),
