@@ -142,9 +142,5 @@ fn parse_cursor(cursor: &str) -> Result<Ids, Problem> {
         .split_once('.')
         .and_then(|(server, channel)| parse_id(server).zip(parse_id(channel)));
     ids.map(|(server, channel)| (server.into_bytes(), channel.into_bytes()))
-        .ok_or_else(|| {
-            Problem::bad_request(
-                "The parameter \"cursor\" must come from the Link header of a page.",
-            )
-        })
+        .ok_or_else(paging::bad_cursor)
 }

@@ -28,6 +28,7 @@ pub mod restrictions;
 pub mod rules;
 pub mod scheduled;
 pub mod scrub;
+pub mod search;
 pub mod server_members;
 pub mod servers;
 pub mod shares;

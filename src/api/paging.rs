@@ -11,6 +11,8 @@ use axum::body::Body;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use futures_util::stream;
+use percent_encoding::NON_ALPHANUMERIC;
+use percent_encoding::utf8_percent_encode;
 use std::future::Future;
 
 use super::json;
@@ -19,6 +21,7 @@ use super::json_of;
 use super::link_next;
 use crate::parse::query::Query;
 use crate::parse::query::QueryError;
+use crate::protocol::problem::Problem;
 
 /// The maximum and default page size.
 pub const ITEMS_MAX: usize = 1_000;
@@ -105,6 +108,19 @@ impl PageQuery {
         };
         format!("cursor={cursor}&limit={}{consistency}", self.limit)
     }
+}
+
+/// Returns those of the parameters that a request has, for the end of a link to its next page.
+pub fn kept(query: &Query, names: &[&'static str]) -> String {
+    let pair = |name: &&'static str| {
+        let value = utf8_percent_encode(query.text(name).ok()??, NON_ALPHANUMERIC);
+        Some(format!("&{name}={value}"))
+    };
+    names.iter().filter_map(pair).collect()
+}
+
+pub fn bad_cursor() -> Problem {
+    Problem::bad_request("The parameter \"cursor\" must come from the Link header of a page.")
 }
 
 /// Streams a whole list. `first` must not be empty. `read` returns the items after a cursor, and the next cursor.

@@ -29,6 +29,7 @@ use percent_encoding::utf8_percent_encode;
 use super::add_position;
 use super::json;
 use super::link_next;
+use super::paging;
 use super::shares;
 use super::user_list::UserPage;
 use super::user_list::UserView;
@@ -104,6 +105,20 @@ pub(super) fn limit(query: &Query) -> Result<usize, QueryError> {
     Ok(query
         .number("limit", 1..=LIMIT_MAX)?
         .unwrap_or(LIMIT_DEFAULT))
+}
+
+/// Returns the parameter `q` of a search.
+pub(super) fn words(query: &Query) -> Result<String, QueryError> {
+    let words = query.required("q")?;
+    if (1..=SEARCH_WORDS_MAX).contains(&words.split_whitespace().count())
+        && words.chars().count() <= SEARCH_CHARS_MAX
+    {
+        return Ok(words.to_owned());
+    }
+    Err(QueryError::Invalid {
+        name: "q",
+        expected: format!("1 to {SEARCH_WORDS_MAX} words with at most {SEARCH_CHARS_MAX} characters in all"),
+    })
 }
 
 impl Reading {
@@ -232,9 +247,7 @@ pub async fn reactions(
 ) -> Result<Response, Problem> {
     let page = UserPage::parse(&reading.query, &uri)?;
     if page.after.len() > USERNAME_BYTES_MAX {
-        return Err(Problem::bad_request(
-            "The parameter \"cursor\" must come from the Link header of a page.",
-        ));
+        return Err(paging::bad_cursor());
     }
     let query = accord_raft::Query::Reactions {
         seq,
@@ -256,19 +269,7 @@ pub async fn reactions(
 }
 
 pub async fn search(State(app): State<Arc<App>>, reading: Reading) -> Result<Response, Problem> {
-    let words = reading.query.required("q")?.to_owned();
-    if !(1..=SEARCH_WORDS_MAX).contains(&words.split_whitespace().count())
-        || words.chars().count() > SEARCH_CHARS_MAX
-    {
-        let expected = format!(
-            "1 to {SEARCH_WORDS_MAX} words with at most {SEARCH_CHARS_MAX} characters in all"
-        );
-        return Err(QueryError::Invalid {
-            name: "q",
-            expected,
-        }
-        .into());
-    }
+    let words = words(&reading.query)?;
     let (before, limit) = (
         reading.query.seq("before")?.unwrap_or(u64::MAX),
         limit(&reading.query)?,

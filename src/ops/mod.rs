@@ -28,6 +28,7 @@ pub mod read;
 pub mod reloads;
 pub mod rules;
 pub mod schedule;
+pub mod search;
 pub mod server_members;
 pub mod signal;
 pub mod state;

@@ -36,6 +36,7 @@ use crate::api::restrictions::Takes::{AllowImport, Author, DryRun, Era, IfMatch,
 use crate::api::rules;
 use crate::api::scheduled;
 use crate::api::scrub;
+use crate::api::search;
 use crate::api::server_members;
 use crate::api::servers;
 use crate::api::state;
@@ -95,6 +96,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json, DryRun])
         .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[])
         .add(Method::GET, "/api/servers/{server}/usage", Need::Operate, servers::usage, &[])
+        .add(Method::GET, "/api/servers/{server}/search", Need::List, search::in_server, &[])
         .add(Method::GET, "/api/servers/{server}/members", Need::Read, server_members::list, &[])
         .add(Method::PUT, "/api/servers/{server}/members/{user}", Need::Administer, server_members::add, &[Json])
         .add(Method::DELETE, "/api/servers/{server}/members/{user}", Need::Own, server_members::remove, &[User])

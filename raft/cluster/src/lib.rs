@@ -71,6 +71,7 @@ pub use fair::{Ledger, Permit, Pool, PoolUsage, Share, Ticket, capacity_for_one_
 pub use groups::heads::ChannelHead;
 pub use groups::heads::Heads;
 pub use groups::history::ReadMemory;
+pub use groups::search::SEARCH_CHANNELS_MAX;
 pub use health::rejoin_marker::RejoinStep;
 pub use node::MarkCursor;
 pub use node::Node;

@@ -43,7 +43,7 @@ const COPIES: usize = 2;
 /// The memory that a message, a change or a key needs besides its text, including its JSON fields.
 const ITEM_BYTES: usize = 400;
 /// The maximum wait for a search's turn. It leaves the client time to try another node.
-const SEARCH_WAIT_MAX: Duration = Duration::from_secs(3);
+pub(super) const SEARCH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The pools that reads draw from.
 pub(crate) struct ReadPools {

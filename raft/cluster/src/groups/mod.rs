@@ -21,7 +21,9 @@ pub(crate) mod positions;
 pub(crate) mod readmission;
 pub(crate) mod recovery;
 pub(crate) mod registry;
+pub(crate) mod search;
 pub(crate) mod serve;
+mod sources;
 pub(crate) mod timers;
 pub(crate) mod unopened_head;
 

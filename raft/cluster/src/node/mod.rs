@@ -16,6 +16,7 @@ mod marks;
 mod members;
 mod metrics;
 mod objects;
+mod overview;
 pub(crate) mod peers;
 mod people;
 pub(crate) mod post;

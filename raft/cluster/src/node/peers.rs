@@ -38,6 +38,7 @@ use crate::groups::group;
 use crate::groups::heads;
 use crate::groups::offers;
 use crate::groups::recovery::survivors;
+use crate::groups::search;
 use crate::groups::serve;
 use crate::rpc;
 use crate::rpc::Request;
@@ -106,6 +107,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(subscriptions::take::TakeBatches, subscriptions::take::serve)
         .inline(subscriptions::take::ReturnBatches, subscriptions::take::serve_return)
         .task(subscriptions::lag::ReadLag, subscriptions::lag::serve)
+        .task(search::SearchChannels, search::serve)
 }
 
 /// The service that the transport calls for requests and link events.

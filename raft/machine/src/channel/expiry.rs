@@ -38,7 +38,7 @@ pub fn expired_through(
 
 /// Returns the last `seq` with a timestamp below `cutoff_ms`, or `low` if that is higher. Timestamps never
 /// decrease, so this is a binary search.
-fn last_before(
+pub(super) fn last_before(
     view: &dyn View,
     head: &Head,
     mut low: u64,
@@ -56,7 +56,7 @@ fn last_before(
 }
 
 /// Reads the timestamp from the log, because an imported message is older than its index row.
-fn timestamp(view: &dyn View, seq: u64) -> Result<u64, MachineError> {
+pub(super) fn timestamp(view: &dyn View, seq: u64) -> Result<u64, MachineError> {
     let (first, row) = index_at(view, Pos::of(seq))?.ok_or(MachineError::Row("message index"))?;
     let messages = messages_of(first, &row, &row.payload(view)?)?;
     let message = messages.iter().find(|message| message.seq == seq);

@@ -86,6 +86,21 @@ impl Message {
             .map_or(&[], |details| &details.reactions)
     }
 
+    /// Returns a copy whose texts do not keep the message's whole log entry in memory.
+    #[must_use]
+    pub(super) fn detached(&self) -> Message {
+        let mut copy = self.clone();
+        let mut texts = vec![&mut copy.username, &mut copy.body];
+        texts.extend(&mut copy.agent);
+        if let Some(details) = &mut copy.details {
+            texts.extend(&mut details.data);
+        }
+        for text in texts {
+            *text = Text::from(text.as_str());
+        }
+        copy
+    }
+
     /// Returns the total size of the texts that users supplied.
     #[must_use]
     pub fn text_bytes(&self) -> usize {

@@ -28,6 +28,7 @@ mod history;
 mod index;
 mod keys;
 mod logical_hash;
+mod merged_search;
 mod message;
 mod message_row;
 mod ops;
@@ -45,6 +46,7 @@ mod tests;
 mod threads;
 mod values;
 mod window;
+mod words;
 #[cfg(test)]
 mod work_tests;
 
@@ -79,6 +81,7 @@ pub use keys::index as index_key;
 #[cfg(feature = "planted-bugs")]
 pub use keys::{is_idempotency_row, is_message_row};
 pub use logical_hash::LogicalHash;
+pub use merged_search::{MATCH_BYTES_MAX, Matches, MergedSearch, SearchKey, SearchQuery};
 pub use message::{Change, ChangeKind, Committed, Details, Event, Message, Reaction, Replies};
 pub use ops::*;
 pub use replay::Included;

@@ -1,0 +1,161 @@
+//! Chooses a complete replica for each of many channels, so that a read of its stored rows wakes none (docs/adr/0056).
+//!
+//! Every acknowledged entry is in the logs of a majority. A replica therefore has them all if no log of some majority
+//! ends after its applied entry. If no replica passes this test, the channel is being written, is moving, or has
+//! entries that a crash left unapplied. The chosen replica then catches up as for any linearizable read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use accord_consensus::SnapshotRows;
+use accord_consensus::quorum;
+use accord_machine::directory::moves;
+use accord_storage::GroupId;
+use accord_storage::ReplicaPosition;
+use accord_transport::NodeId;
+use bincode::Decode;
+use bincode::Encode;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream;
+
+use super::Groups;
+use super::positions;
+use crate::api::Channel;
+use crate::api::Consistency;
+use crate::api::ReadError;
+use crate::api::storage_error;
+use crate::rpc::positions::POSITIONS_MAX;
+use crate::rpc::positions::fetch;
+
+/// The timeout for a peer's positions. The other replicas then stand in for its own.
+const DEADLINE: Duration = Duration::from_secs(1);
+/// The number of replicas that catch up at a time, and the time that they have in all.
+const CATCH_UPS_MAX: usize = 32;
+const CATCH_UP_DEADLINE: Duration = Duration::from_secs(2);
+
+/// The replica from which a channel is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct Source {
+    pub(crate) group: u64,
+    pub(crate) channel: [u8; 16],
+    must_catch_up: bool,
+}
+
+/// Returns the channels that each node reads. It omits those with too few reachable replicas for `consistency`.
+pub(crate) async fn choose(
+    groups: &Arc<Groups>,
+    channels: &[&Channel],
+    consistency: Consistency,
+) -> Result<BTreeMap<NodeId, Vec<Source>>, ReadError> {
+    let (rows, own) = (groups.ctx.directory_rows(), groups.ctx.node());
+    let mut chosen = BTreeMap::<NodeId, Vec<Source>>::new();
+    for page in channels.chunks(POSITIONS_MAX) {
+        let (mut asked, mut placements) = (BTreeMap::<NodeId, Vec<GroupId>>::new(), Vec::new());
+        for channel in page {
+            let placement = moves::placement(&rows, channel).map_err(storage_error)?;
+            for node in &placement.voters {
+                asked.entry(*node).or_default().push(GroupId(channel.group));
+            }
+            placements.push(placement);
+        }
+        let surveys = asked.into_iter().map(|(node, ids)| survey(groups, node, ids));
+        let mut reports = BTreeMap::<GroupId, Vec<_>>::new();
+        for (group, report) in join_all(surveys).await.into_iter().flatten() {
+            reports.entry(group).or_default().push(report);
+        }
+        for (channel, placement) in page.iter().zip(placements) {
+            let reports = reports.remove(&GroupId(channel.group)).unwrap_or_default();
+            let majority = quorum(placement.voters.len());
+            let is_stale = consistency == Consistency::Stale;
+            let found = best(&reports, majority, own);
+            if let Some((node, is_complete)) = found.filter(|_| is_stale || reports.len() >= majority) {
+                chosen.entry(node).or_default().push(Source {
+                    group: channel.group,
+                    channel: channel.id,
+                    must_catch_up: !is_stale && (!is_complete || placement.moving.is_some()),
+                });
+            }
+        }
+    }
+    Ok(chosen)
+}
+
+/// Makes these local replicas complete, and returns those that are.
+pub(crate) async fn prepare(groups: &Arc<Groups>, sources: Vec<Source>) -> Vec<Source> {
+    let (behind, mut ready): (Vec<_>, Vec<_>) = sources.into_iter().partition(|it| it.must_catch_up);
+    let catch_up = |source: Source| async move {
+        let group = groups.get(GroupId(source.group));
+        group.load_record();
+        (group.can_serve_locally() && group.is_caught_up().await.is_ok()).then_some(source)
+    };
+    let results = stream::iter(behind).map(catch_up).buffer_unordered(CATCH_UPS_MAX);
+    let results = results.take_until(accord_runtime::pause(CATCH_UP_DEADLINE));
+    ready.extend(results.collect::<Vec<_>>().await.into_iter().flatten());
+    ready
+}
+
+/// Returns a snapshot of a local replica, which may be closed.
+pub(crate) fn rows(groups: &Groups, group: u64) -> Result<SnapshotRows, ReadError> {
+    let snapshot = groups.ctx.store.snapshot(GroupId(group));
+    snapshot.map(SnapshotRows::new).map_err(storage_error)
+}
+
+/// Returns the positions of those of a node's replicas that count toward a majority.
+async fn survey(
+    groups: &Groups,
+    node: NodeId,
+    ids: Vec<GroupId>,
+) -> Vec<(GroupId, (NodeId, ReplicaPosition))> {
+    let reports = if node == groups.ctx.node() {
+        let own = positions::own(&groups.ctx, &groups.recovery, ids.clone()).await;
+        own.map(|(_, reports)| reports)
+    } else if let Some(peer) = groups.ctx.peer(node).filter(|peer| peer.is_up()) {
+        fetch(&peer, &ids, DEADLINE).await
+    } else {
+        Err(ReadError::NoLeader)
+    };
+    let reports = ids.into_iter().zip(reports.unwrap_or_default());
+    let intact = reports.filter(|(_, report)| !report.is_recovering);
+    intact.map(|(id, report)| (id, (node, report.position))).collect()
+}
+
+/// Returns the most advanced replica, if possible that of the node `own`, and whether it is complete.
+fn best(
+    reports: &[(NodeId, ReplicaPosition)],
+    majority: usize,
+    own: NodeId,
+) -> Option<(NodeId, bool)> {
+    let (node, position) = (reports.iter()).max_by_key(|(node, it)| (it.applied, *node == own))?;
+    let covered = reports.iter().filter(|(_, it)| it.last <= position.applied);
+    Some((*node, covered.count() >= majority))
+}
+
+#[cfg(test)]
+mod tests {
+    use accord_storage::LogId;
+
+    use super::*;
+
+    /// Each of three replicas that has responded is its node, its last index and its applied index. Node 1 chooses.
+    fn check(replicas: &[(NodeId, u64, u64)], expected: Option<(NodeId, bool)>) {
+        let id = |index| Some(LogId { term: 1, index });
+        let report = |&(node, last, applied)| {
+            let (last, applied) = (id(last), id(applied));
+            (node, ReplicaPosition { last, applied })
+        };
+        let reports: Vec<_> = replicas.iter().map(report).collect();
+        assert_eq!(best(&reports, 2, 1), expected, "{replicas:?}");
+    }
+
+    #[test]
+    fn a_replica_is_complete_if_it_has_applied_the_logs_of_a_majority() {
+        check(&[(1, 5, 5), (2, 5, 5), (3, 5, 5)], Some((1, true)));
+        check(&[(1, 3, 3), (2, 5, 5), (3, 5, 4)], Some((2, true)));
+        check(&[(1, 5, 5), (2, 6, 5), (3, 5, 5)], Some((1, true)));
+        check(&[(1, 5, 5), (2, 6, 5)], Some((1, false)));
+        check(&[(1, 5, 5)], Some((1, false)));
+        check(&[], None);
+    }
+}
