@@ -71,6 +71,8 @@ RULES_BEYOND_SCHEMAS = [
     "only to a model",
     "only to a worker",
     "a key can be in only one of",
+    "cannot block themselves",
+    "Only an import can set",
     # They depend on the state, or on the clock.
     "beyond the channel's head",
     "The channel's head is",
@@ -79,6 +81,7 @@ RULES_BEYOND_SCHEMAS = [
     "key was used for another request",
     "index was used for another append",
     "days ahead",
+    "must be in the future",
     "The oldest message kept is",
     "Threads do not nest",
     "between the channel's last timestamp",
@@ -116,6 +119,7 @@ RULES_BEYOND_SCHEMAS = [
     "must be the id of an event",
     "must be a position such as",
     "must be taken from the header Link",
+    "must come from the Link header",
     "If-Match must be",
     # Schemathesis opens no sockets.
     "This path takes WebSockets",
@@ -128,8 +132,8 @@ PROBLEMS_BEYOND_SCHEMAS = ["/problems/unknown-endpoint", "/problems/unknown-rece
 def before_call(context, case, kwargs):
     """Replaces invented ids by real ones. Malformed ids stay, and so does one in sixteen, for the 404.
 
-    Likewise, most values of `seq` and `era`, names of agents and subscriptions, leases and receipts
-    are replaced.
+    Likewise, most values of `seq` and `era`, names of agents and subscriptions, leases, receipts
+    and invitation codes are replaced.
     """
 
     def real(match):
@@ -157,6 +161,8 @@ def before_call(context, case, kwargs):
             shorten_wait(request)
         if operation_id(case).startswith(("ack", "nack")):
             replace_receipts(request, origin_of(url), path)
+        if operation_id(case) == "acceptInvite":
+            replace_code(request)
         request.url = url._replace(path=with_spare(case, url, path), query=query).geturl()
         return request
 
@@ -239,6 +245,13 @@ def receipts_for(origin, path):
     pull = cluster.post(f"{origin}{path.rpartition('/')[0]}/pull", wait_ms=30_000, lease_ms=3_600_000)
     assert pull.ok, pull.text
     return [batch["receipt"] for batch in pull.json()["batches"]]
+
+
+def replace_code(request):
+    with suppress(AttributeError, KeyError, TypeError, ValueError):
+        body = json.loads(request.body)
+        if not body["code"].endswith("e"):
+            request.prepare_body(None, None, body | {"code": IDS["code"]})
 
 
 def with_lease(request, url, path):

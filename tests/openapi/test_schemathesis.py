@@ -66,6 +66,7 @@ def populate(url):
     return {
         "subscriptions": "shared",
         "agents": agent.json()["name"],
+        "code": create(f"/api/servers/{server}/invites").json()["code"],
         "servers": server,
         "channels": channel,
         "messages": root.json()["seq"],
