@@ -7,6 +7,7 @@ import hmac
 import json
 import time
 from contextlib import AsyncExitStack
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
@@ -22,10 +23,12 @@ from accord_client import (
     ConflictError,
     Connection,
     ForbiddenError,
+    GoneError,
     Member,
     NotFoundError,
     Presence,
     UnauthenticatedError,
+    UserInfo,
 )
 
 KEY = "acc_" + "sample" * 8
@@ -363,3 +366,70 @@ async def test_a_private_channel_resumes_after_its_node_lost_contact(
         sent = await plans.send("back again")
         assert await take_messages(events, 1) == [sent]
         await reaches(mine, plans, unread=1)
+
+
+async def test_an_invitation_admits_a_user_until_they_leave_or_are_removed(user):
+    admin, ada, bea = user("admin", allow=["manage"]), user("ada"), user("bea")
+    server = await admin.create_server(uuid4().hex, members_only=True)
+    tomorrow = datetime.now(UTC) + timedelta(days=1)
+    invite = await admin.create_invite(server.id, expires_at=tomorrow, uses_max=1)
+    assert invite.expires_at == round(tomorrow.timestamp() * 1000)
+    assert invite.code not in repr(invite)
+    assert await admin.invites(server.id) == [invite]
+    with pytest.raises(ForbiddenError):
+        await ada.get_server(server.id)
+    assert await ada.accept_invite(invite.code) == await ada.accept_invite(invite.code) == server
+    with pytest.raises(GoneError):
+        await bea.accept_invite(invite.code)
+    await admin.delete_invite(server.id, invite.id)
+    with pytest.raises(NotFoundError):
+        await bea.accept_invite(invite.code)
+
+    with pytest.raises(ConflictError):
+        await ada.direct(server.id, bea.name)
+    await admin.add_server_member(server.id, bea.name)
+    assert Member(bea.name, allow=("read", "write")) in await ada.server_members(server.id)
+    conversation = await ada.direct(server.id, bea.name)
+    await admin.remove_server_member(server.id, bea.name)
+    assert (await ada.get_channel(server.id, conversation.id)).former_users == (bea.name,)
+    await ada.leave_server(server.id)
+    assert [it.username for it in await admin.server_members(server.id)] == [admin.name]
+    assert not (await admin.update_server(server.id, members_only=False)).members_only
+
+
+async def test_a_block_holds_in_every_server(user, server):
+    ada, eve = user("ada"), user("eve")
+    await ada.block_user(eve.name)
+    assert await ada.blocked_users() == [UserInfo(eve.name)]
+    other = await user("admin", allow=["manage"]).create_server(uuid4().hex)
+    for each in (server, other.id):
+        with pytest.raises(ForbiddenError):
+            await eve.direct(each, ada.name)
+    await ada.unblock_user(eve.name)
+    assert await ada.blocked_users() == []
+    await (await eve.direct(server, ada.name)).send("Hello")
+
+
+async def test_a_manager_lists_and_removes_reactions(user, public):
+    eve = user("eve")
+    message = await public.send("Hello")
+    await (await same(eve, public)).react(message.seq, "a/b")
+    assert await public.reactors(message.seq, "a/b") == [UserInfo(eve.name)]
+    await public.react(message.seq, "a/b", on=False, username=eve.name)
+    assert await public.reactors(message.seq, "a/b") == []
+
+
+def test_an_external_id_finds_or_creates_a_server_and_a_channel(cluster):
+    id = f"team & {uuid4()}"
+    with Accord(cluster.urls, username="ada") as accord:
+        assert accord.servers(external_id=id) == []
+        server = accord.create_server(uuid4().hex, external_id=id)
+        assert accord.create_server("Another name", external_id=id) == server
+        assert (accord.servers(external_id=id), server.external_id) == ([server], id)
+        accord.create_channel(server.id, "other")
+        channel = accord.create_channel(server.id, "general", external_id=id)
+        accord.update_channel(server.id, channel.id, name="renamed")
+        assert accord.create_channel(server.id, "general", external_id=id).id == channel.id
+        assert [it.name for it in accord.channels(server.id, external_id=id)] == ["renamed"]
+        with pytest.raises(ConflictError):
+            accord.create_channel(server.id, "general", private=True, external_id=id)

@@ -77,3 +77,24 @@ async def test_a_missing_route_does_not_look_like_a_deleted_channel():
             with pytest.raises(AccordError, match="too old") as refused:
                 await call
             assert (refused.type, refused.value.status) == (AccordError, 501)
+
+
+async def test_an_ignored_restriction_or_external_id_is_reported():
+    server = {"id": str(uuid4()), "name": "Open"}
+
+    async def answer(reader, writer):
+        with closing(writer):
+            is_list = await reader.readexactly(3) == b"GET"
+            await reader.readuntil(b"\r\n\r\n" if is_list else b"}")
+            body = json.dumps([server] if is_list else server)
+            writer.write(f"HTTP/1.0 200 OK\r\n\r\n{body}".encode())
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as node, client(node) as accord:
+        assert await accord.servers(external_id="team") == []
+        for call in (
+            accord.create_server("Closed", members_only=True),
+            accord.update_server(server["id"], members_only=True),
+            accord.create_channel(server["id"], "general", external_id="room"),
+        ):
+            with pytest.raises(AccordError, match="too old"):
+                await call

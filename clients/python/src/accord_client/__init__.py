@@ -35,6 +35,7 @@ from ._models import (
     ChannelUpdated,
     Connection,
     Event,
+    Invite,
     Member,
     Membership,
     Message,
@@ -50,6 +51,7 @@ from ._models import (
     Signal,
     Typing,
     Usage,
+    UserInfo,
     WatchEvent,
 )
 from ._my_channels import AsyncMyChannels
@@ -103,6 +105,7 @@ __all__ = [
     "Gap",
     "GoneError",
     "HeadMismatchError",
+    "Invite",
     "Job",
     "JobInfo",
     "LeaseLostError",
@@ -141,6 +144,7 @@ __all__ = [
     "UnauthenticatedError",
     "UnavailableError",
     "Usage",
+    "UserInfo",
     "VersionMismatchError",
     "Watch",
     "WatchEvent",

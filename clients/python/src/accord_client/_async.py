@@ -5,6 +5,7 @@ import ssl
 import unicodedata
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from datetime import datetime
 from hashlib import sha256
 from os import PathLike
 from types import EllipsisType
@@ -17,10 +18,20 @@ from ._channel import AsyncChannel
 from ._consumer import LEASE_MS_DEFAULT, AsyncConsumer
 from ._core import Core
 from ._errors import AccordError, NotFoundError
-from ._http import Http, needs_route, parse_json, path_segment
+from ._http import Http, needs_route, parse_json, path_segment, with_query
 from ._job import AsyncHandler, AsyncJob, webhook_request
-from ._json import Json, without_ellipsis, without_none
-from ._models import ChannelInfo, Membership, Quota, Retention, ServerInfo, Usage
+from ._json import Json, unix_ms, without_ellipsis, without_none
+from ._models import (
+    ChannelInfo,
+    Invite,
+    Member,
+    Membership,
+    Quota,
+    Retention,
+    ServerInfo,
+    Usage,
+    UserInfo,
+)
 from ._my_channels import AsyncMyChannels
 from ._retry import Nodes
 from ._tokens import Token
@@ -96,21 +107,32 @@ class AsyncAccord:
         """
         return await self._http.call(path, method, body, headers, key)
 
-    async def create_server(self, name: str, *, key: str | None = None) -> ServerInfo:
-        """Creates a server, even if the name is taken. A repeat with `key` returns the same one."""
-        response = await self._http.write_keyed("POST", "/api/servers", {"name": name}, key)
-        return ServerInfo.from_json(parse_json(response))
+    async def create_server(
+        self,
+        name: str,
+        *,
+        members_only: bool | None = None,
+        external_id: str | None = None,
+        key: str | None = None,
+    ) -> ServerInfo:
+        """Creates a server, even if the name is taken.
 
-    async def servers(self) -> list[ServerInfo]:
-        """All servers that the caller may see."""
-        items = await self._http.get_all_pages("/api/servers")
+        A repeat with the same `external_id` or `key` returns the same one.
+        """
+        body = without_none(name=name, members_only=members_only, external_id=external_id)
+        created = parse_json(await self._http.write_keyed("POST", "/api/servers", body, key))
+        _check_applied(created, members_only=members_only, external_id=external_id)
+        return ServerInfo.from_json(created)
+
+    async def servers(self, *, external_id: str | None = None) -> list[ServerInfo]:
+        """All servers that the caller may see, or only the one with `external_id`."""
+        items = await self._list("/api/servers", external_id)
         return [ServerInfo.from_json(item) for item in items]
 
-    async def channels(self, server: str) -> list[ChannelInfo]:
-        """The channels of a server, given by name or id."""
+    async def channels(self, server: str, *, external_id: str | None = None) -> list[ChannelInfo]:
+        """The channels of a server, given by name or id, or only the one with `external_id`."""
         path = self._user.path(f"{await self._server_path(server)}/channels")
-        items = await self._http.get_all_pages(path)
-        return [ChannelInfo.from_json(item) for item in items]
+        return [ChannelInfo.from_json(item) for item in await self._list(path, external_id)]
 
     async def channel(self, server: str, channel: str, *, create: bool = False) -> AsyncChannel:
         """A channel, by names or ids. With `create`, names that do not exist are created."""
@@ -125,18 +147,21 @@ class AsyncAccord:
         *,
         private: bool = False,
         members: str | Iterable[str] = (),
+        external_id: str | None = None,
         key: str | None = None,
     ) -> AsyncChannel:
         """Creates a channel with up to 200 members. The creator of a private one is a member.
 
-        Names need not be unique. A second call with the same `key` returns the first one's channel.
+        Names need not be unique. A repeat with its `external_id` or `key` returns the same one.
         """
         path = self._user.path(f"{await self._server_path(server)}/channels")
         body: Json = {"name": name, "private": private, "members": name_list(members)}
         if private or body["members"]:
             await self._user.check_supported()
-        response = await self._http.write_keyed("POST", path, body, key)
-        created = ChannelInfo.from_json(parse_json(response))
+        body |= without_none(external_id=external_id)
+        fields = parse_json(await self._http.write_keyed("POST", path, body, key))
+        _check_applied(fields, external_id=external_id)
+        created = ChannelInfo.from_json(fields)
         if private and not created.private:
             detail = f"the node is too old for private channels; {created.id} is public"
             raise AccordError(detail, 501)
@@ -174,6 +199,66 @@ class AsyncAccord:
         finally:
             await channels._close()
 
+    async def server_members(self, server: str) -> list[Member]:
+        """The users with a grant in the server, sorted by name."""
+        with needs_route("a server's members"):
+            items = await self._http.get_all_pages(f"{await self._server_path(server)}/members")
+        return [Member.from_json(item) for item in items]
+
+    async def add_server_member(self, server: str, username: str) -> None:
+        """Gives a new member `read` and `write`. An existing member keeps their rights."""
+        await self._http.write("PUT", await self._member_path(server, username))
+
+    async def remove_server_member(self, server: str, username: str) -> None:
+        """Ends all of a user's stored access to the server and its channels."""
+        await self._http.write("DELETE", self._user.path(await self._member_path(server, username)))
+
+    async def leave_server(self, server: str) -> None:
+        """Removes the client's own user from the server."""
+        await self.remove_server_member(server, await self._user.name())
+
+    async def create_invite(
+        self, server: str, *, expires_at: datetime | int | None = None, uses_max: int | None = None
+    ) -> Invite:
+        """Creates an invitation. `expires_at` is a datetime or Unix milliseconds."""
+        expires_ms = None if expires_at is None else unix_ms("expires_at", expires_at)
+        body = without_none(expires_at=expires_ms, uses_max=uses_max)
+        path = f"{await self._server_path(server)}/invites"
+        with needs_route("invitations"):
+            return Invite.from_json(parse_json(await self._http.write("POST", path, body)))
+
+    async def invites(self, server: str) -> list[Invite]:
+        """The server's invitations, oldest first and without their codes."""
+        with needs_route("invitations"):
+            response = await self._http.get(f"{await self._server_path(server)}/invites")
+        return [Invite.from_json(item) for item in parse_json(response)]
+
+    async def delete_invite(self, server: str, id: str) -> None:
+        """Deletes an invitation. The users who have accepted it stay members."""
+        segment = path_segment("the id of an invitation", id)
+        await self._http.write("DELETE", f"{await self._server_path(server)}/invites/{segment}")
+
+    async def accept_invite(self, code: str, *, username: str | None = None) -> ServerInfo:
+        """Makes the user a member of the invitation's server, and returns that server."""
+        path = self._user.path("/api/invites/accept", username)
+        with needs_route("invitations"):
+            response = await self._http.write("POST", path, {"code": code})
+        return ServerInfo.from_json(parse_json(response))
+
+    async def block_user(self, user: str, *, username: str | None = None) -> None:
+        """Keeps `user` from contacting the client's user, or `username`, in all servers."""
+        await self._http.write("PUT", self._block_path(user, username))
+
+    async def unblock_user(self, user: str, *, username: str | None = None) -> None:
+        """Undoes `block_user`, and a block in a conversation of the two."""
+        await self._http.write("DELETE", self._block_path(user, username))
+
+    async def blocked_users(self, *, username: str | None = None) -> list[UserInfo]:
+        """The users whom the user has blocked, sorted by name."""
+        with needs_route("a user's blocks"):
+            items = await self._http.get_all_pages(self._user.path("/api/me/blocks", username))
+        return [UserInfo.from_json(item) for item in items]
+
     async def get_server(self, server: str) -> ServerInfo:
         """Reads a server's settings."""
         response = await self._http.get(await self._server_path(server))
@@ -193,13 +278,21 @@ class AsyncAccord:
         data: Json | EllipsisType | None = ...,
         retention: Retention | EllipsisType | None = ...,
         quota: Quota | EllipsisType | None = ...,
+        members_only: bool | EllipsisType = ...,
     ) -> ServerInfo:
         """Replaces the given settings. None clears one. `quota` needs `manage` in the cluster."""
         path = await self._server_path(server)
         limits = quota.to_json() if isinstance(quota, Quota) else quota
         updated = await self._update(
-            path, retention, name=name, topic=topic, data=data, quota=limits
+            path,
+            retention,
+            name=name,
+            topic=topic,
+            data=data,
+            quota=limits,
+            members_only=members_only,
         )
+        _check_applied(updated, members_only=members_only is True)
         if isinstance(limits, dict) and limits and "quota" not in updated:
             raise AccordError("the node is too old for a quota, and has ignored it", 501)
         return ServerInfo.from_json(updated)
@@ -418,6 +511,17 @@ class AsyncAccord:
         scope = await self._scope_path(server)
         return f"{scope}/agents/{path_segment('the name of an agent', name)}"
 
+    async def _list(self, path: str, external_id: str | None) -> list[Json]:
+        items = await self._http.get_all_pages(with_query(path, external_id=external_id))
+        # An earlier version ignores the parameter.
+        return [item for item in items if external_id in (None, item.get("external_id"))]
+
+    async def _member_path(self, server: str, username: str) -> str:
+        return f"{await self._server_path(server)}/members/{path_segment('a user name', username)}"
+
+    def _block_path(self, user: str, username: str | None) -> str:
+        return self._user.path(f"/api/me/blocks/{path_segment('a user name', user)}", username)
+
     async def _update(self, path: str, retention: object, **others: object) -> Json:
         policy = retention.to_json() if isinstance(retention, Retention) else retention
         body = without_ellipsis(retention=policy, **others)
@@ -451,3 +555,11 @@ class AsyncAccord:
         key = sha256(f"{path}/{name}".encode()).hexdigest()
         created = await self._http.write_keyed("POST", path, {"name": name}, key)
         return str(parse_json(created)["id"])
+
+
+def _check_applied(response: Json, **fields: object) -> None:
+    """Raises an error if a node of an earlier version has ignored a field that was set."""
+    for name, value in fields.items():
+        if value and name not in response:
+            detail = f"the node is too old for {name}, and has ignored it for {response['id']}"
+            raise AccordError(detail, 501)

@@ -16,9 +16,9 @@ from ._errors import AccordError, GoneError, NotFoundError, UnavailableError
 from ._feed import Inbox
 from ._history import History, Page
 from ._http import PAGE_ITEMS, Http, needs_route, parse_json, path_segment, with_query, write_key
-from ._json import Json, dumps, without_ellipsis, without_none
+from ._json import Json, dumps, unix_ms, without_ellipsis, without_none
 from ._messages import AsyncMessages
-from ._models import Member, Message, Receipt, Scheduled
+from ._models import Member, Message, Receipt, Scheduled, UserInfo
 from ._outbox import POST_BYTES_MAX, Post
 from ._socket import Socket, Sockets
 from ._state import State, transaction_body
@@ -120,9 +120,7 @@ class AsyncChannel:
         thread: int | None = None,
     ) -> Scheduled:
         """Has the cluster post a message later. `at` is a datetime or Unix milliseconds."""
-        if not isinstance(at, datetime | int):
-            raise TypeError("at must be a datetime, or an integer in Unix milliseconds")
-        deliver_at = round(at.timestamp() * 1000) if isinstance(at, datetime) else at
+        deliver_at = unix_ms("at", at)
         body: Json = {"username": self._author(username), "message": message}
         body |= without_none(deliver_at=deliver_at, reply_to=reply_to, data=data, thread=thread)
         path = self._user.path(f"{self._path}/messages", username)
@@ -221,6 +219,12 @@ class AsyncChannel:
         segment = path_segment("a reaction", reaction)
         path = self._message_path(seq, f"/reactions/{segment}", username, era)
         await self._write("PUT" if on else "DELETE", path, None, key)
+
+    async def reactors(self, seq: int, reaction: str) -> list[UserInfo]:
+        """The users who have this reaction on a message, sorted by name."""
+        rest = f"/reactions/{path_segment('a reaction', reaction)}"
+        items = await self._http.get_all_pages(self._message_path(seq, rest, None, None))
+        return [UserInfo.from_json(item) for item in items]
 
     @asynccontextmanager
     async def stream(

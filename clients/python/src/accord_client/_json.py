@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import dataclass, fields
+from datetime import datetime
 from typing import Any, Self, TypeAlias
 
 from ._errors import AccordError
@@ -43,6 +44,12 @@ def _parse_long_integer(digits: str) -> float:
         return int(digits)
     except ValueError:
         return float(digits)
+
+
+def unix_ms(name: str, time: datetime | int) -> int:
+    if not isinstance(time, datetime | int):
+        raise TypeError(f"{name} must be a datetime, or an integer in Unix milliseconds")
+    return round(time.timestamp() * 1000) if isinstance(time, datetime) else time
 
 
 def without_none(**values: object) -> Json:

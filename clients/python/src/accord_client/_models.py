@@ -46,7 +46,7 @@ class Usage(Model):
 class _Info(Model):
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:
-        if name in ("users", "allow"):
+        if name in ("users", "former_users", "allow"):
             return tuple(value)
         if name == "quota":
             return Quota.from_json(value)
@@ -61,6 +61,8 @@ class ServerInfo(_Info):
     data: Json | None = field(default=None, hash=False)
     retention: Retention | None = None
     quota: Quota | None = None
+    members_only: bool = False
+    external_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +70,7 @@ class ChannelInfo(_Info):
     """`effective_retention` is the channel's own `retention`, or else its server's.
 
     Only a `direct` conversation has `users` and `display_names`, and may have an `agent`.
+    Its `former_users` were removed from the server.
     """
 
     id: str
@@ -82,11 +85,32 @@ class ChannelInfo(_Info):
     users: tuple[str, ...] = ()
     display_names: Mapping[str, str] = field(default_factory=dict, hash=False)
     agent: str | None = None
+    former_users: tuple[str, ...] = ()
+    external_id: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class UserInfo(Model):
+    username: str
+    display_name: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Invite(Model):
+    """An invitation to a server. Only the result of `create_invite` has its secret `code`."""
+
+    id: str
+    created_at: int
+    uses: int
+    created_by: str | None = None
+    expires_at: int | None = None
+    uses_max: int | None = None
+    code: str | None = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Member(_Info):
-    """`allow` is the member's grant in the channel. `banned` includes a block."""
+    """`allow` is the member's grant in the channel or server. `banned` includes a block."""
 
     username: str
     display_name: str | None = None

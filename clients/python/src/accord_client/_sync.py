@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from os import PathLike
 from types import EllipsisType
 from typing import Any, Literal, Self
@@ -13,7 +14,17 @@ from ._consumer import LEASE_MS_DEFAULT
 from ._errors import ClosedError
 from ._json import Json
 from ._loop import LoopThread
-from ._models import ChannelInfo, Membership, Quota, Retention, ServerInfo, Usage
+from ._models import (
+    ChannelInfo,
+    Invite,
+    Member,
+    Membership,
+    Quota,
+    Retention,
+    ServerInfo,
+    Usage,
+    UserInfo,
+)
 from ._sync_channel import Channel
 from ._sync_handles import Consumer, MyChannels
 from ._sync_worker import Handler, Worker, on_thread
@@ -75,17 +86,30 @@ class Accord:
             self._client.request(path, method=method, body=body, headers=headers, key=key)
         )
 
-    def create_server(self, name: str, *, key: str | None = None) -> ServerInfo:
-        """Creates a server, even if the name is taken. A repeat with `key` returns the same one."""
-        return self._loop.run(self._client.create_server(name, key=key))
+    def create_server(
+        self,
+        name: str,
+        *,
+        members_only: bool | None = None,
+        external_id: str | None = None,
+        key: str | None = None,
+    ) -> ServerInfo:
+        """Creates a server, even if the name is taken.
 
-    def servers(self) -> list[ServerInfo]:
-        """All servers that the caller may see."""
-        return self._loop.run(self._client.servers())
+        A repeat with the same `external_id` or `key` returns the same one.
+        """
+        creating = self._client.create_server(
+            name, members_only=members_only, external_id=external_id, key=key
+        )
+        return self._loop.run(creating)
 
-    def channels(self, server: str) -> list[ChannelInfo]:
-        """The channels of a server, given by name or id."""
-        return self._loop.run(self._client.channels(server))
+    def servers(self, *, external_id: str | None = None) -> list[ServerInfo]:
+        """All servers that the caller may see, or only the one with `external_id`."""
+        return self._loop.run(self._client.servers(external_id=external_id))
+
+    def channels(self, server: str, *, external_id: str | None = None) -> list[ChannelInfo]:
+        """The channels of a server, given by name or id, or only the one with `external_id`."""
+        return self._loop.run(self._client.channels(server, external_id=external_id))
 
     def channel(self, server: str, channel: str, *, create: bool = False) -> Channel:
         """A channel, by names or ids. With `create`, names that do not exist are created."""
@@ -99,14 +123,15 @@ class Accord:
         *,
         private: bool = False,
         members: str | Iterable[str] = (),
+        external_id: str | None = None,
         key: str | None = None,
     ) -> Channel:
         """Creates a channel with up to 200 members. The creator of a private one is a member.
 
-        Names need not be unique. A second call with the same `key` returns the first one's channel.
+        Names need not be unique. A repeat with its `external_id` or `key` returns the same one.
         """
         creating = self._client.create_channel(
-            server, name, private=private, members=members, key=key
+            server, name, private=private, members=members, external_id=external_id, key=key
         )
         return Channel(self._loop, self._loop.run(creating))
 
@@ -132,6 +157,54 @@ class Accord:
         with self._loop.enter(self._client.watch_my_channels()) as channels:
             yield MyChannels(self._loop, channels)
 
+    def server_members(self, server: str) -> list[Member]:
+        """The users with a grant in the server, sorted by name."""
+        return self._loop.run(self._client.server_members(server))
+
+    def add_server_member(self, server: str, username: str) -> None:
+        """Gives a new member `read` and `write`. An existing member keeps their rights."""
+        self._loop.run(self._client.add_server_member(server, username))
+
+    def remove_server_member(self, server: str, username: str) -> None:
+        """Ends all of a user's stored access to the server and its channels."""
+        self._loop.run(self._client.remove_server_member(server, username))
+
+    def leave_server(self, server: str) -> None:
+        """Removes the client's own user from the server."""
+        self._loop.run(self._client.leave_server(server))
+
+    def create_invite(
+        self, server: str, *, expires_at: datetime | int | None = None, uses_max: int | None = None
+    ) -> Invite:
+        """Creates an invitation. `expires_at` is a datetime or Unix milliseconds."""
+        return self._loop.run(
+            self._client.create_invite(server, expires_at=expires_at, uses_max=uses_max)
+        )
+
+    def invites(self, server: str) -> list[Invite]:
+        """The server's invitations, oldest first and without their codes."""
+        return self._loop.run(self._client.invites(server))
+
+    def delete_invite(self, server: str, id: str) -> None:
+        """Deletes an invitation. The users who have accepted it stay members."""
+        self._loop.run(self._client.delete_invite(server, id))
+
+    def accept_invite(self, code: str, *, username: str | None = None) -> ServerInfo:
+        """Makes the user a member of the invitation's server, and returns that server."""
+        return self._loop.run(self._client.accept_invite(code, username=username))
+
+    def block_user(self, user: str, *, username: str | None = None) -> None:
+        """Keeps `user` from contacting the client's user, or `username`, in all servers."""
+        self._loop.run(self._client.block_user(user, username=username))
+
+    def unblock_user(self, user: str, *, username: str | None = None) -> None:
+        """Undoes `block_user`, and a block in a conversation of the two."""
+        self._loop.run(self._client.unblock_user(user, username=username))
+
+    def blocked_users(self, *, username: str | None = None) -> list[UserInfo]:
+        """The users whom the user has blocked, sorted by name."""
+        return self._loop.run(self._client.blocked_users(username=username))
+
     def get_server(self, server: str) -> ServerInfo:
         """Reads a server's settings."""
         return self._loop.run(self._client.get_server(server))
@@ -149,11 +222,18 @@ class Accord:
         data: Json | EllipsisType | None = ...,
         retention: Retention | EllipsisType | None = ...,
         quota: Quota | EllipsisType | None = ...,
+        members_only: bool | EllipsisType = ...,
     ) -> ServerInfo:
         """Replaces the given settings. None clears one. `quota` needs `manage` in the cluster."""
         return self._loop.run(
             self._client.update_server(
-                server, name=name, topic=topic, data=data, retention=retention, quota=quota
+                server,
+                name=name,
+                topic=topic,
+                data=data,
+                retention=retention,
+                quota=quota,
+                members_only=members_only,
             )
         )
 

@@ -12,7 +12,7 @@ from ._errors import ClosedError
 from ._json import Json
 from ._loop import LoopThread
 from ._messages import AsyncMessages, Messages
-from ._models import Member, Message, Receipt, Scheduled
+from ._models import Member, Message, Receipt, Scheduled, UserInfo
 from ._state import State
 from ._sync_handles import Stream, Subscription, Watch
 
@@ -173,6 +173,10 @@ class Channel:
     ) -> None:
         """Adds the user's reaction to a message, or removes it."""
         self._loop.run(self._channel.react(seq, reaction, on, username=username, key=key, era=era))
+
+    def reactors(self, seq: int, reaction: str) -> list[UserInfo]:
+        """The users who have this reaction on a message, sorted by name."""
+        return self._loop.run(self._channel.reactors(seq, reaction))
 
     @contextmanager
     def stream(
