@@ -540,9 +540,11 @@ type ThreadState = {
  * By user name, for the users who have one.
  */
 type DisplayNames = Readonly<Record<string, string>>;
-type Member = {
+type UserInfo = {
     username: string;
     display_name?: string;
+};
+type Member = UserInfo & {
     allow?: string[];
     banned?: boolean;
 };
@@ -611,9 +613,26 @@ type RequestOptions = {
     signal?: AbortSignal | undefined;
 };
 type CallOptions = Pick<RequestOptions, "key" | "signal">;
+type NewServerOptions = CallOptions & {
+    membersOnly?: boolean;
+    externalId?: string;
+};
 type NewChannelOptions = CallOptions & {
     private?: boolean;
     members?: readonly string[];
+    externalId?: string;
+};
+/**
+ * `externalId` selects at most one item.
+ */
+type ListOptions = {
+    externalId?: string;
+    signal?: AbortSignal;
+};
+type InviteOptions = {
+    expiresAt?: Date | number;
+    usesMax?: number;
+    signal?: AbortSignal;
 };
 /**
  * `limit` is 1,000 at most.
@@ -656,15 +675,38 @@ type SettingsChange = {
 type ServerInfo = {
     id: string;
     name: string;
-    topic?: string;
-    data?: Data;
-    retention?: Retention;
-    quota?: Quota;
+    topic?: string | undefined;
+    data?: Data | undefined;
+    retention?: Retention | undefined;
+    quota?: Quota | undefined;
+    members_only?: boolean | undefined;
+    /**
+     * The application's own id.
+     */
+    external_id?: string | undefined;
 };
-type ChannelInfo = Omit<ServerInfo, "quota"> & DirectFields & {
+/**
+ * `former_users` are those `users` of a direct conversation who are no longer in the server.
+ */
+type ChannelInfo = Omit<ServerInfo, "quota" | "members_only"> & DirectFields & {
     server_id: string;
     private?: boolean;
     effective_retention?: Retention;
+    former_users?: readonly string[];
+};
+type Invite = {
+    id: string;
+    /**
+     * Unix milliseconds.
+     */
+    created_at: number;
+    created_by?: string | undefined;
+    /**
+     * Unix milliseconds.
+     */
+    expires_at?: number | undefined;
+    uses_max?: number | undefined;
+    uses: number;
 };
 type Scheduled = Pick<Message, "id" | "username" | "message" | "reply_to" | "data" | "thread"> & {
     deliver_at: number;
@@ -1110,6 +1152,25 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
      */
     react(seq: number, key: string, on?: boolean): Promise<Receipt>;
     /**
+     * Lists the users who have this reaction on a message, by name.
+     * @param {number} seq
+     * @param {string} key
+     * @param {PageOptions} [options]
+     * @returns {Promise<{users: UserInfo[], next?: string}>} Pass `next` as `cursor` to continue.
+     */
+    reactors(seq: number, key: string, options?: PageOptions): Promise<{
+        users: UserInfo[];
+        next?: string;
+    }>;
+    /**
+     * Removes another user's reaction. It needs `manage` in the channel.
+     * @param {number} seq
+     * @param {string} key
+     * @param {string} user
+     * @param {CallOptions} [options]
+     */
+    removeReaction(seq: number, key: string, user: string, options?: CallOptions): Promise<void>;
+    /**
      * Opens a message, to write its text piece by piece.
      * @overload
      * @param {StreamOptions} [options]
@@ -1288,19 +1349,23 @@ declare class Accord extends Emitter<{
      * @returns {Promise<T>} The body, parsed if it is JSON.
      */
     request<T = any>(path: string, options?: RequestOptions): Promise<T>;
-    /** @returns {Promise<ServerInfo[]>} */
-    servers(): Promise<ServerInfo[]>;
+    /**
+     * @param {ListOptions} [options]
+     * @returns {Promise<ServerInfo[]>}
+     */
+    servers(options?: ListOptions): Promise<ServerInfo[]>;
     /**
      * @param {string} server
+     * @param {ListOptions} [options]
      * @returns {Promise<ChannelInfo[]>}
      */
-    channels(server: string): Promise<ChannelInfo[]>;
+    channels(server: string, options?: ListOptions): Promise<ChannelInfo[]>;
     /**
      * @param {string} name
-     * @param {CallOptions} [options]
+     * @param {NewServerOptions} [options]
      * @returns {Promise<ServerInfo>}
      */
-    createServer(name: string, options?: CallOptions): Promise<ServerInfo>;
+    createServer(name: string, options?: NewServerOptions): Promise<ServerInfo>;
     /**
      * @param {string} server
      * @param {string} name
@@ -1373,6 +1438,85 @@ declare class Accord extends Emitter<{
      */
     unblock(server: string, id: string, user: string, options?: Pick<RequestOptions, "signal">): Promise<void>;
     /**
+     * Blocks a user in all servers.
+     * @param {string} user
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    blockUser(user: string, options?: Pick<RequestOptions, "signal">): Promise<void>;
+    /**
+     * @param {string} user
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    unblockUser(user: string, options?: Pick<RequestOptions, "signal">): Promise<void>;
+    /**
+     * Lists the users whom the user has blocked, by name.
+     * @param {PageOptions} [options]
+     * @returns {Promise<{users: UserInfo[], next?: string}>} Pass `next` as `cursor` to continue.
+     */
+    blockedUsers(options?: PageOptions): Promise<{
+        users: UserInfo[];
+        next?: string;
+    }>;
+    /**
+     * Lists the users with a grant in a server, by name.
+     * @param {string} server
+     * @param {PageOptions} [options]
+     * @returns {Promise<{members: Member[], next?: string}>} Pass `next` as `cursor` to continue.
+     */
+    serverMembers(server: string, options?: PageOptions): Promise<{
+        members: Member[];
+        next?: string;
+    }>;
+    /**
+     * Gives a new member `read` and `write`. An existing member keeps their rights.
+     * @param {string} server
+     * @param {string} user
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    addServerMember(server: string, user: string, options?: Pick<RequestOptions, "signal">): Promise<void>;
+    /**
+     * Ends all of a user's stored access to a server and its channels.
+     * @param {string} server
+     * @param {string} user
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    removeServerMember(server: string, user: string, options?: Pick<RequestOptions, "signal">): Promise<void>;
+    /**
+     * @param {string} server
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    leaveServer(server: string, options?: Pick<RequestOptions, "signal">): Promise<void>;
+    /**
+     * Creates an invitation to a server. Only this result has its `code`.
+     * @param {string} server
+     * @param {InviteOptions} [options]
+     * @returns {Promise<Invite & {code: string}>}
+     */
+    createInvite(server: string, { expiresAt, usesMax, ...call }?: InviteOptions): Promise<Invite & {
+        code: string;
+    }>;
+    /**
+     * Lists a server's invitations, oldest first.
+     * @param {string} server
+     * @param {Pick<RequestOptions, "signal">} [options]
+     * @returns {Promise<Invite[]>}
+     */
+    invites(server: string, options?: Pick<RequestOptions, "signal">): Promise<Invite[]>;
+    /**
+     * Deletes an invitation. The users who have accepted it stay members.
+     * @param {string} server
+     * @param {string} id
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    deleteInvite(server: string, id: string, options?: Pick<RequestOptions, "signal">): Promise<void>;
+    /**
+     * Makes the user a member of the invitation's server, and returns that server. A repeat uses nothing up.
+     * @param {string} code
+     * @param {Pick<RequestOptions, "signal">} [options]
+     * @returns {Promise<ServerInfo>}
+     */
+    acceptInvite(code: string, options?: Pick<RequestOptions, "signal">): Promise<ServerInfo>;
+    /**
      * Advances the user's read mark in a channel that need not be open. It limits its own rate.
      * @param {string} server
      * @param {string} id
@@ -1387,12 +1531,14 @@ declare class Accord extends Emitter<{
     getServer(server: string, options?: Pick<RequestOptions, "signal">): Promise<ServerInfo>;
     /**
      * @param {string} server
-     * @param {SettingsChange & {quota?: Quota | null}} change A new quota needs `manage` in the whole cluster.
+     * @param {SettingsChange & {quota?: Quota | null, members_only?: boolean}} change
+     *   A new quota needs `manage` in the whole cluster.
      * @param {CallOptions} [options]
      * @returns {Promise<ServerInfo>}
      */
     updateServer(server: string, change: SettingsChange & {
         quota?: Quota | null;
+        members_only?: boolean;
     }, options?: CallOptions): Promise<ServerInfo>;
     /**
      * Returns the approximate size of a server.
@@ -1451,4 +1597,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, Options, PageOptions, Pending, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, ValuesChange };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, Invite, InviteOptions, ListOptions, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, NewServerOptions, Options, PageOptions, Pending, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, UserInfo, ValuesChange };

@@ -9,6 +9,7 @@ import {
   checkArgument,
   checkIntegers,
   checkText,
+  checkUsers,
   parseData,
   parseSeq,
   unsupported,
@@ -16,7 +17,7 @@ import {
 import { checkKey, fieldsOf, parseSignal, parseTransaction } from "./fields.js";
 import { History, PAGE_MAX } from "./history.js";
 import { isPlain } from "./overwrites.js";
-import { hasId, request, withQuery } from "./rest.js";
+import { hasId, isEmpty, listPage, pathSegment, request, withQuery } from "./rest.js";
 import { checkRestrictions } from "./restrictions.js";
 import { throwIfAborted } from "./retry.js";
 import { pipe, Stream } from "./stream.js";
@@ -28,6 +29,7 @@ import { dictionary, Unconfirmed, Values } from "./values.js";
 /** @import { Page } from "./history.js" */
 /** @import { CallOptions, Change, ChannelOptions, ChannelState, Data, Message, MessageOptions } from "./types.js" */
 /** @import { Pending, Receipt, RequestOptions, Scheduled, SendOptions, StreamOptions } from "./types.js" */
+/** @import { PageOptions, UserInfo } from "./types.js" */
 /** @import { Signal, StateRead, Transaction, TransactionResult, ValuesChange } from "./types.js" */
 
 /** @typedef {{widen(options: ChannelOptions): void}} ChannelLink How the client adds a further holder's options. */
@@ -286,6 +288,31 @@ export class Channel extends StateEmitter {
   }
 
   /**
+   * Lists the users who have this reaction on a message, by name.
+   * @param {number} seq
+   * @param {string} key
+   * @param {PageOptions} [options]
+   * @returns {Promise<{users: UserInfo[], next?: string}>} Pass `next` as `cursor` to continue.
+   */
+  async reactors(seq, key, options = {}) {
+    const { items, next } = await listPage(this.#host.settings, this.#reactionPath(seq, key), options);
+    return { users: items, next };
+  }
+
+  /**
+   * Removes another user's reaction. It needs `manage` in the channel.
+   * @param {number} seq
+   * @param {string} key
+   * @param {string} user
+   * @param {CallOptions} [options]
+   */
+  async removeReaction(seq, key, user, options) {
+    checkUsers([user]);
+    const path = withQuery(this.#reactionPath(seq, key), { username: user, era: this.#subscription.era });
+    await request(this.#host.settings, path, { ...options, method: "DELETE" }, isEmpty);
+  }
+
+  /**
    * Opens a message, to write its text piece by piece.
    * @overload
    * @param {StreamOptions} [options]
@@ -421,6 +448,15 @@ export class Channel extends StateEmitter {
 
   get #path() {
     return `/api/servers/${this.server}/channels/${this.id}`;
+  }
+
+  /**
+   * @param {number} seq
+   * @param {string} key
+   */
+  #reactionPath(seq, key) {
+    checkText(key);
+    return `${this.#path}/messages/${parseSeq(seq)}/reactions/${pathSegment(key)}`;
   }
 
   get #isClosed() {

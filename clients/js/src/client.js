@@ -7,11 +7,13 @@ import { ReadMarks } from "./marks.js";
 import { Memberships, MY_CHANNELS } from "./memberships.js";
 import { Nodes } from "./nodes.js";
 import { Reachability } from "./reachability.js";
-import { asUser, hasId, isEmpty, listPage, request } from "./rest.js";
+import { asUser, hasId, isEmpty, listPage, pathSegment, request, withQuery } from "./rest.js";
+import { checkRestrictions } from "./restrictions.js";
 import { abortable } from "./retry.js";
 import { Tokens } from "./tokens.js";
 
 /** @import { CallOptions, ChannelInfo, ChannelOptions, ConnectionState, Options } from "./types.js" */
+/** @import { Invite, InviteOptions, ListOptions, NewServerOptions, UserInfo } from "./types.js" */
 /** @import { Quota, Retention, RetentionPreview, Usage } from "./types.js" */
 /** @import { Member, NewChannelOptions, PageOptions, RequestOptions, ServerInfo, SettingsChange } from "./types.js" */
 
@@ -25,6 +27,7 @@ const TIMING_MS_MAX = 86_400_000;
  */
 const PING_MS = 2_500;
 const READINESS_MS = 10_000;
+const MY_BLOCKS = "/api/me/blocks";
 const POSITION = /^(0|[1-9]\d{0,14})(\.[1-9]\d{0,14})?$/;
 
 /**
@@ -146,26 +149,36 @@ export class Accord extends Emitter {
     return request(this.#settings, path, options);
   }
 
-  /** @returns {Promise<ServerInfo[]>} */
-  servers() {
-    return this.#call("/api/servers", Array.isArray);
+  /**
+   * @param {ListOptions} [options]
+   * @returns {Promise<ServerInfo[]>}
+   */
+  servers(options) {
+    return this.#list("/api/servers", {}, options);
   }
 
   /**
    * @param {string} server
+   * @param {ListOptions} [options]
    * @returns {Promise<ChannelInfo[]>}
    */
-  async channels(server) {
-    return this.#call(asUser(this.#settings, `${serverPath(server)}/channels`), Array.isArray);
+  async channels(server, options) {
+    return this.#list(`${serverPath(server)}/channels`, { username: this.#settings.username }, options);
   }
 
   /**
    * @param {string} name
-   * @param {CallOptions} [options]
+   * @param {NewServerOptions} [options]
    * @returns {Promise<ServerInfo>}
    */
-  createServer(name, options) {
-    return this.#call("/api/servers", hasId, { ...options, body: { name } });
+  async createServer(name, options) {
+    const { membersOnly, externalId, ...call } = options ?? {};
+    checkRestrictions(call, { external_id: externalId });
+    const fields = { members_only: membersOnly, external_id: externalId };
+    return checkApplied(
+      await this.#call("/api/servers", hasId, { ...call, body: { name, ...fields } }),
+      fields,
+    );
   }
 
   /**
@@ -176,16 +189,20 @@ export class Accord extends Emitter {
    */
   async createChannel(server, name, options) {
     const path = `${serverPath(server)}/channels`;
-    const { private: isPrivate = false, members = [], ...call } = options ?? {};
+    const { private: isPrivate = false, members = [], externalId, ...call } = options ?? {};
     const { signal } = call;
     checkArgument(typeof isPrivate === "boolean", "private must be true or false.");
     checkUsers(members);
-    if (!isPrivate && members.length === 0) return this.#call(path, hasId, { ...call, body: { name } });
+    checkRestrictions(call, { external_id: externalId });
+    const fields = { external_id: externalId };
+    if (!isPrivate && members.length === 0)
+      return checkApplied(await this.#call(path, hasId, { ...call, body: { name, ...fields } }), fields);
     // An older node would ignore both fields, and create a public channel. 400 and 403 concern only the list.
     await listPage(this.#settings, MY_CHANNELS, { limit: 1, signal }).catch((error) => {
       if (![400, 403].includes(error.status)) throw error.status === 404 ? unsupported() : error;
     });
-    return this.#changeMembers(path, { ...call, body: { name, private: isPrivate, members } });
+    const body = { name, private: isPrivate, members, ...fields };
+    return checkApplied(await this.#changeMembers(path, { ...call, body }), fields);
   }
 
   /**
@@ -223,7 +240,10 @@ export class Accord extends Emitter {
    * @param {Pick<RequestOptions, "signal">} [options]
    */
   async addMember(server, id, user, options) {
-    await this.#changeMembers(userPath(server, id, "members", user), { ...options, method: "PUT" });
+    await this.#changeMembers(userPath(`${channelPath(server, id)}/members`, user), {
+      ...options,
+      method: "PUT",
+    });
   }
 
   /**
@@ -233,7 +253,10 @@ export class Accord extends Emitter {
    * @param {Pick<RequestOptions, "signal">} [options]
    */
   async removeMember(server, id, user, options) {
-    await this.#changeMembers(userPath(server, id, "members", user), { ...options, method: "DELETE" });
+    await this.#changeMembers(userPath(`${channelPath(server, id)}/members`, user), {
+      ...options,
+      method: "DELETE",
+    });
   }
 
   /**
@@ -264,7 +287,10 @@ export class Accord extends Emitter {
    * @param {Pick<RequestOptions, "signal">} [options]
    */
   async block(server, id, user, options) {
-    await this.#changeMembers(userPath(server, id, "bans", user), { ...options, method: "PUT" });
+    await this.#changeMembers(userPath(`${channelPath(server, id)}/bans`, user), {
+      ...options,
+      method: "PUT",
+    });
   }
 
   /**
@@ -274,7 +300,126 @@ export class Accord extends Emitter {
    * @param {Pick<RequestOptions, "signal">} [options]
    */
   async unblock(server, id, user, options) {
-    await this.#changeMembers(userPath(server, id, "bans", user), { ...options, method: "DELETE" });
+    await this.#changeMembers(userPath(`${channelPath(server, id)}/bans`, user), {
+      ...options,
+      method: "DELETE",
+    });
+  }
+
+  /**
+   * Blocks a user in all servers.
+   * @param {string} user
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async blockUser(user, options) {
+    await this.#changeMembers(userPath(MY_BLOCKS, user), { ...options, method: "PUT" });
+  }
+
+  /**
+   * @param {string} user
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async unblockUser(user, options) {
+    await this.#changeMembers(userPath(MY_BLOCKS, user), { ...options, method: "DELETE" });
+  }
+
+  /**
+   * Lists the users whom the user has blocked, by name.
+   * @param {PageOptions} [options]
+   * @returns {Promise<{users: UserInfo[], next?: string}>} Pass `next` as `cursor` to continue.
+   */
+  async blockedUsers(options = {}) {
+    const { items, next } = await listPage(this.#settings, MY_BLOCKS, options);
+    return { users: items, next };
+  }
+
+  /**
+   * Lists the users with a grant in a server, by name.
+   * @param {string} server
+   * @param {PageOptions} [options]
+   * @returns {Promise<{members: Member[], next?: string}>} Pass `next` as `cursor` to continue.
+   */
+  async serverMembers(server, options = {}) {
+    const { items, next } = await listPage(this.#settings, `${serverPath(server)}/members`, options);
+    return { members: items, next };
+  }
+
+  /**
+   * Gives a new member `read` and `write`. An existing member keeps their rights.
+   * @param {string} server
+   * @param {string} user
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async addServerMember(server, user, options) {
+    await this.#call(userPath(`${serverPath(server)}/members`, user), isEmpty, { ...options, method: "PUT" });
+  }
+
+  /**
+   * Ends all of a user's stored access to a server and its channels.
+   * @param {string} server
+   * @param {string} user
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async removeServerMember(server, user, options) {
+    await this.#changeMembers(userPath(`${serverPath(server)}/members`, user), {
+      ...options,
+      method: "DELETE",
+    });
+  }
+
+  /**
+   * @param {string} server
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async leaveServer(server, options) {
+    await this.removeServerMember(server, await this.#username(options?.signal), options);
+  }
+
+  /**
+   * Creates an invitation to a server. Only this result has its `code`.
+   * @param {string} server
+   * @param {InviteOptions} [options]
+   * @returns {Promise<Invite & {code: string}>}
+   */
+  async createInvite(server, { expiresAt, usesMax, ...call } = {}) {
+    const body = { expires_at: expiresAt === undefined ? undefined : Number(expiresAt), uses_max: usesMax };
+    // NaN would become `null`, which sets no limit.
+    checkIntegers({ expiresAt: body.expires_at, usesMax }, 1);
+    checkRestrictions(call, body);
+    return this.#call(`${serverPath(server)}/invites`, hasId, { ...call, body });
+  }
+
+  /**
+   * Lists a server's invitations, oldest first.
+   * @param {string} server
+   * @param {Pick<RequestOptions, "signal">} [options]
+   * @returns {Promise<Invite[]>}
+   */
+  async invites(server, options) {
+    return this.#call(`${serverPath(server)}/invites`, Array.isArray, options);
+  }
+
+  /**
+   * Deletes an invitation. The users who have accepted it stay members.
+   * @param {string} server
+   * @param {string} id
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async deleteInvite(server, id, options) {
+    await this.#call(`${serverPath(server)}/invites/${parseId(id)}`, isEmpty, {
+      ...options,
+      method: "DELETE",
+    });
+  }
+
+  /**
+   * Makes the user a member of the invitation's server, and returns that server. A repeat uses nothing up.
+   * @param {string} code
+   * @param {Pick<RequestOptions, "signal">} [options]
+   * @returns {Promise<ServerInfo>}
+   */
+  acceptInvite(code, options) {
+    return this.#changeMembers("/api/invites/accept", { ...options, body: { code } });
   }
 
   /**
@@ -299,7 +444,8 @@ export class Accord extends Emitter {
 
   /**
    * @param {string} server
-   * @param {SettingsChange & {quota?: Quota | null}} change A new quota needs `manage` in the whole cluster.
+   * @param {SettingsChange & {quota?: Quota | null, members_only?: boolean}} change
+   *   A new quota needs `manage` in the whole cluster.
    * @param {CallOptions} [options]
    * @returns {Promise<ServerInfo>}
    */
@@ -307,7 +453,7 @@ export class Accord extends Emitter {
     const info = await this.#call(serverPath(server), hasId, { ...options, method: "PATCH", body: change });
     // An earlier version ignores the quota.
     if (!info.quota && Object.values(change.quota ?? {}).some(Number.isInteger)) throw unsupported();
-    return info;
+    return checkApplied(info, { members_only: change.members_only });
   }
 
   /**
@@ -406,6 +552,21 @@ export class Accord extends Emitter {
 
   /**
    * @param {string} path
+   * @param {import("./rest.js").Query} query
+   * @param {ListOptions} [options]
+   */
+  async #list(path, query, options) {
+    const { externalId, signal } = options ?? {};
+    /** @type {any[]} */
+    const items = await this.#call(withQuery(path, { ...query, external_id: externalId }), Array.isArray, {
+      signal,
+    });
+    // An earlier version ignores the parameter.
+    return externalId === undefined ? items : items.filter((item) => item.external_id === externalId);
+  }
+
+  /**
+   * @param {string} path
    * @param {RequestOptions} options
    */
   async #changeMembers(path, options) {
@@ -432,6 +593,16 @@ export class Accord extends Emitter {
   }
 }
 
+/**
+ * Returns a server or channel, unless a node of an earlier version has ignored one of the fields.
+ * @param {any} info
+ * @param {Record<string, unknown>} fields
+ */
+function checkApplied(info, fields) {
+  if (Object.entries(fields).some(([name, value]) => value && !info[name])) throw unsupported();
+  return info;
+}
+
 /** @param {string} server */
 function serverPath(server) {
   return `/api/servers/${parseId(server)}`;
@@ -446,14 +617,10 @@ function channelPath(server, id) {
 }
 
 /**
- * @param {string} server
- * @param {string} id
- * @param {"members" | "bans"} list
+ * @param {string} list The path of a list of users.
  * @param {string} user
  */
-function userPath(server, id, list, user) {
+function userPath(list, user) {
   checkUsers([user]);
-  // A URL parser removes these segments, so a DELETE would reach the channel itself.
-  checkArgument(user !== "." && user !== "..", 'The user names "." and ".." cannot be part of a URL.');
-  return `${channelPath(server, id)}/${list}/${encodeURIComponent(user)}`;
+  return `${list}/${pathSegment(user)}`;
 }

@@ -61,6 +61,13 @@ export function withQuery(path, query) {
   return pairs.length > 0 ? `${path}?${pairs.join("&")}` : path;
 }
 
+/** @param {string} name */
+export function pathSegment(name) {
+  // A URL parser removes these segments, so a DELETE would reach the parent, such as the channel.
+  checkArgument(!/^\.{0,2}$/.test(name), `The name "${name}" cannot be part of a URL.`);
+  return encodeURIComponent(name);
+}
+
 /**
  * Names the user whose memberships a request concerns. A guest or a backend has no other way to do so.
  * @param {Settings} settings

@@ -3,8 +3,8 @@
 import { checkArgument } from "./error.js";
 
 const RESTRICTIONS =
-  `allow deliver_at deliverAt dry_run dryRun era follows if if_match ifMatch members private
-  quota retention`.split(/\s+/);
+  `allow deliver_at deliverAt dry_run dryRun era follows if if_match ifMatch members members_only
+  membersOnly private quota retention`.split(/\s+/);
 
 /**
  * @param {any} options

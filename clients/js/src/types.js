@@ -179,7 +179,8 @@
  */
 
 /** @typedef {Readonly<Record<string, string>>} DisplayNames By user name, for the users who have one. */
-/** @typedef {{username: string, display_name?: string, allow?: string[], banned?: boolean}} Member */
+/** @typedef {{username: string, display_name?: string}} UserInfo */
+/** @typedef {UserInfo & {allow?: string[], banned?: boolean}} Member */
 /** @typedef {{direct?: boolean, users?: readonly string[], display_names?: DisplayNames}} DirectUsers */
 /** @typedef {DirectUsers & {agent?: string}} DirectFields `agent` is the one that the conversation was opened with. */
 
@@ -214,7 +215,10 @@
  */
 
 /** @typedef {Pick<RequestOptions, "key" | "signal">} CallOptions */
-/** @typedef {CallOptions & {private?: boolean, members?: readonly string[]}} NewChannelOptions */
+/** @typedef {CallOptions & {membersOnly?: boolean, externalId?: string}} NewServerOptions */
+/** @typedef {CallOptions & {private?: boolean, members?: readonly string[], externalId?: string}} NewChannelOptions */
+/** @typedef {{externalId?: string, signal?: AbortSignal}} ListOptions `externalId` selects at most one item. */
+/** @typedef {{expiresAt?: Date | number, usesMax?: number, signal?: AbortSignal}} InviteOptions */
 /** @typedef {{limit?: number, cursor?: string, signal?: AbortSignal}} PageOptions `limit` is 1,000 at most. */
 /** @typedef {{max_age_ms?: number, max_messages?: number}} Retention */
 /** @typedef {{messages_removed: number, channels_affected: number}} RetentionPreview */
@@ -230,12 +234,33 @@
  */
 
 /**
- * @typedef {{id: string, name: string, topic?: string, data?: Data, retention?: Retention, quota?: Quota}} ServerInfo
+ * @typedef {object} ServerInfo
+ * @property {string} id
+ * @property {string} name
+ * @property {string} [topic]
+ * @property {Data} [data]
+ * @property {Retention} [retention]
+ * @property {Quota} [quota]
+ * @property {boolean} [members_only]
+ * @property {string} [external_id] The application's own id.
  */
+
 /**
- * @typedef {Omit<ServerInfo, "quota"> & DirectFields
- *   & {server_id: string, private?: boolean, effective_retention?: Retention}} ChannelInfo
+ * @typedef {Omit<ServerInfo, "quota" | "members_only"> & DirectFields & {
+ *   server_id: string, private?: boolean, effective_retention?: Retention, former_users?: readonly string[]
+ * }} ChannelInfo `former_users` are those `users` of a direct conversation who are no longer in the server.
  */
+
+/**
+ * @typedef {object} Invite
+ * @property {string} id
+ * @property {number} created_at Unix milliseconds.
+ * @property {string} [created_by]
+ * @property {number} [expires_at] Unix milliseconds.
+ * @property {number} [uses_max]
+ * @property {number} uses
+ */
+
 /**
  * @typedef {Pick<Message, "id" | "username" | "message" | "reply_to" | "data" | "thread">
  *   & {deliver_at: number}} Scheduled

@@ -1,11 +1,11 @@
-// Private channels, direct conversations and unread counts on a real cluster.
+// Members, invitations, blocks, direct conversations and unread counts on a real cluster.
 
 import assert from "node:assert/strict";
 import { after, before, beforeEach, test } from "node:test";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
 import { until } from "./support/until.js";
-import { read } from "./support/world.js";
+import { read, serve } from "./support/world.js";
 
 const AUTH = "name_claim = 'name'\nwriters_create = true\nanonymous = 'write'\nanonymous_manage = true";
 
@@ -23,6 +23,8 @@ beforeEach(async () => {
 after(() => cluster?.stop());
 
 const signIn = (t, user, name) => connect(t, cluster.urls, { token: cluster.token(user, { name }) });
+const manage = (t) => connect(t, cluster.urls, { token: cluster.token("admin", { allow: ["manage"] }) });
+const names = (users) => users.map(({ username }) => username);
 const unread = (list, id) => () => list.get(id)?.unread;
 const closed = (channel) =>
   until("the end", () => channel.state.status === "closed" && channel.state.error.status);
@@ -102,7 +104,7 @@ test("a guest runs the README's examples, and another guest sees only the public
   const [accord, other] = ["sample-user", "sample-other"].map((username) =>
     connect(t, cluster.urls, { username }),
   );
-  const text = read("README.md").match(/## Private channels.*## Conditional/s)[0];
+  const text = read("README.md").match(/## Private channels.*## Server members/s)[0];
   const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
   const run = new (async () => {}).constructor("accord", "server", "general", "console", examples.join(""));
   await run(accord, { id: server }, accord.channel(server, general.id), { log() {} });
@@ -118,6 +120,99 @@ test("a guest runs the README's examples, and another guest sees only the public
   );
 });
 
+test("an invitation admits a user until they leave or are removed", async (t) => {
+  const [admin, eli, flo] = [manage(t), signIn(t, "eli"), signIn(t, "flo")];
+  const team = await admin.createServer("Team", { membersOnly: true });
+  const expiresAt = new Date(Date.now() + 3_600_000);
+  await assert.rejects(admin.createInvite(team.id, { expiresAt: new Date("never") }), TypeError);
+  const { code, ...invite } = await admin.createInvite(team.id, { expiresAt, usesMax: 1 });
+  assert.deepEqual([invite.expires_at, await admin.invites(team.id)], [Number(expiresAt), [invite]]);
+  await assert.rejects(eli.getServer(team.id), { status: 403 });
+  assert.deepEqual([await eli.acceptInvite(code), await eli.acceptInvite(code)], [team, team]);
+  await assert.rejects(flo.acceptInvite(code), { problem: "/problems/invite-used-up" });
+  await admin.deleteInvite(team.id, invite.id);
+  await assert.rejects(flo.acceptInvite(code), { problem: "/problems/unknown-invite" });
+
+  await admin.addServerMember(team.id, "flo");
+  const first = await eli.serverMembers(team.id, { limit: 2 });
+  const second = await eli.serverMembers(team.id, { cursor: first.next });
+  assert.deepEqual(names([...first.members, ...second.members]), ["admin", "eli", "flo"]);
+  const list = flo.memberships();
+  const { id } = await eli.openDirect(team.id, ["flo"]);
+  await becomes(unread(list, id), 0);
+  const reading = await joined(flo.channel(team.id, id));
+  await admin.removeServerMember(team.id, "flo");
+  assert.ok([403, 404].includes(await closed(reading)));
+  await becomes(unread(list, id), undefined);
+  assert.deepEqual((await eli.getChannel(team.id, id)).former_users, ["flo"]);
+  await eli.leaveServer(team.id);
+  assert.deepEqual(names((await admin.serverMembers(team.id)).members), ["admin"]);
+  await admin.updateServer(team.id, { members_only: false });
+  assert.equal((await eli.getServer(team.id)).members_only, undefined);
+});
+
+test("a block holds in every server", async (t) => {
+  const [gus, eve] = [signIn(t, "gus"), signIn(t, "eve/?")];
+  await gus.blockUser("eve/?");
+  assert.deepEqual(names((await gus.blockedUsers()).users), ["eve/?"]);
+  for (const id of [server, (await cluster.channel()).server])
+    await assert.rejects(eve.openDirect(id, ["gus"]), { problem: "/problems/banned" });
+  await gus.unblockUser("eve/?");
+  assert.deepEqual((await gus.blockedUsers()).users, []);
+  assert.deepEqual((await eve.openDirect(server, ["gus"])).users, ["eve/?", "gus"]);
+});
+
+test("a manager lists and removes reactions", async (t) => {
+  const [mine, theirs] = [manage(t), signIn(t, "eve")].map((it) => it.channel(server, general.id));
+  const { seq } = await mine.send("Hello");
+  await theirs.react(seq, "a/b");
+  await mine.react(seq, "a/b");
+  assert.deepEqual(names((await theirs.reactors(seq, "a/b")).users), ["admin", "eve"]);
+  await assert.rejects(theirs.removeReaction(seq, "a/b", "admin"), { status: 403 });
+  // That URL would name the message.
+  await assert.rejects(mine.removeReaction(seq, "..", "admin"), TypeError);
+  await mine.removeReaction(seq, "a/b", "eve");
+  await becomes(() => mine.state.messages[0]?.reactions, [{ key: "a/b", count: 1, me: true }]);
+});
+
+test("an external id finds or creates a server and a channel", async (t) => {
+  const admin = manage(t);
+  const externalId = "team & more";
+  assert.deepEqual(await admin.servers({ externalId }), []);
+  const team = await admin.createServer("Team", { externalId });
+  assert.deepEqual(await admin.createServer("Another name", { externalId }), team);
+  assert.deepEqual(await admin.servers({ externalId }), [team]);
+  const { id } = await admin.createChannel(team.id, "plans", { externalId, private: true });
+  const renamed = await admin.updateChannel(team.id, id, { name: "renamed" });
+  assert.deepEqual(await admin.createChannel(team.id, "plans", { externalId, private: true }), renamed);
+  await assert.rejects(admin.createChannel(team.id, "plans", { externalId }), { status: 409 });
+});
+
+test("the README's examples of invitations and external ids run", async (t) => {
+  const text = read("README.md").match(/## Server members.*## Conditional/s)[0];
+  const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
+  const logged = [];
+  const run = new (async () => {}).constructor("admin", "accord", "console", examples.join(""));
+  await run(manage(t), signIn(t, "hal"), { log: (value) => logged.push(value) });
+  assert.deepEqual(logged, [["admin", "hal"], true]);
+});
+
+test("a field that an older node has ignored is reported", async (t) => {
+  const open = { id: server, name: "Open" };
+  const url = await serve((request, response) => {
+    response.setHeader("Content-Type", "application/json");
+    response.end(JSON.stringify(request.method === "GET" ? [open] : open));
+  });
+  const accord = connect(t, url, { username: "ada" });
+  assert.deepEqual(await accord.servers({ externalId: "team" }), []);
+  for (const call of [
+    () => accord.createServer("Closed", { membersOnly: true }),
+    () => accord.updateServer(server, { members_only: true }),
+    () => accord.createChannel(server, "general", { externalId: "room" }),
+  ])
+    await assert.rejects(call, { status: 501 });
+});
+
 test("a call refuses a restriction that it would drop", async (t) => {
   const ada = signIn(t, "ada");
   const { id } = await ada.createChannel(server, "restricted", { private: true });
@@ -128,6 +223,10 @@ test("a call refuses a restriction that it would drop", async (t) => {
     () => ada.createServer("brief", { retention: { max_messages: 1 } }),
     () => ada.createChannel(server, "brief", { retention: { max_messages: 1 } }),
     () => ada.addMember(server, id, "bea", { allow: ["read"] }),
+    () => ada.createServer("closed", { members_only: true }),
+    () => ada.createChannel(server, "closed", { membersOnly: true }),
+    () => ada.createChannel(server, "mine", { external_id: "mine" }),
+    () => ada.createInvite(server, { uses_max: 1 }),
     () => ada.deleteChannel(server, id, { dryRun: true }),
     () => channel.send("later", { deliverAt: later }),
     () => channel.send("not mine", { username: "bea" }),
