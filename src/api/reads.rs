@@ -117,7 +117,9 @@ pub(super) fn words(query: &Query) -> Result<String, QueryError> {
     }
     Err(QueryError::Invalid {
         name: "q",
-        expected: format!("1 to {SEARCH_WORDS_MAX} words with at most {SEARCH_CHARS_MAX} characters in all"),
+        expected: format!(
+            "1 to {SEARCH_WORDS_MAX} words with at most {SEARCH_CHARS_MAX} characters in all"
+        ),
     })
 }
 

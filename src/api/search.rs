@@ -36,7 +36,10 @@ pub async fn in_server(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref())?;
-    let author = query.text("author")?.map(Username::parse_subject).transpose()?;
+    let author = query
+        .text("author")?
+        .map(Username::parse_subject)
+        .transpose()?;
     let words = match (query.text("q")?, &author) {
         (None | Some(""), Some(_)) => None,
         _ => Some(reads::words(&query)?),
@@ -59,7 +62,11 @@ pub async fn in_server(
         let (channel, at_ms) = (Uuid::from_bytes(next.channel), next.timestamp_ms);
         let kept = paging::kept(&query, &["q", "author", "limit", "username", "consistency"]);
         let link = format!("cursor={at_ms}.{channel}.{}{kept}", next.seq);
-        link_next(&mut response, &format!("/api/servers/{server}/search"), &link);
+        link_next(
+            &mut response,
+            &format!("/api/servers/{server}/search"),
+            &link,
+        );
     }
     Ok(response)
 }

@@ -86,6 +86,8 @@ pub enum Command {
     Thread(Arguments<search::ThreadOptions>),
     /// Print the messages of a channel that contain all given words, newest first.
     Search(Arguments<search::Options>),
+    /// Search all channels of a server that you may read, newest first.
+    Find(Arguments<search::FindOptions>),
     /// Write a channel or a whole server as JSON Lines, from a cluster or from a backup.
     ///
     /// `accord import` reads the output.
@@ -141,6 +143,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::State(arguments) => arguments.execute(state::run),
         Command::Thread(arguments) => arguments.execute(search::thread),
         Command::Search(arguments) => arguments.execute(search::run),
+        Command::Find(arguments) => arguments.execute(search::find),
         Command::Export(arguments) => export::run(*arguments),
         Command::Import(arguments) => arguments.execute(import::run),
     };

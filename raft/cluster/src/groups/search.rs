@@ -73,7 +73,11 @@ pub(crate) async fn of(
     }
     let ask = |(node, sources)| async move {
         let (server, query) = (channels[0].server, query.clone());
-        let scan = Scan { server, query, sources };
+        let scan = Scan {
+            server,
+            query,
+            sources,
+        };
         if node == groups.ctx.node() {
             return scan.run(groups, share).await;
         }
@@ -124,7 +128,11 @@ impl Scan {
     }
 }
 
-fn advance(groups: &Groups, search: &mut MergedSearch, mut work: PageLimit) -> Result<(), ReadError> {
+fn advance(
+    groups: &Groups,
+    search: &mut MergedSearch,
+    mut work: PageLimit,
+) -> Result<(), ReadError> {
     let mut slice = TimeSlice::begin();
     while let Some(group) = search.next_group() {
         let rows = sources::rows(groups, group)?;

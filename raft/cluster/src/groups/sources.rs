@@ -60,7 +60,9 @@ pub(crate) async fn choose(
             }
             placements.push(placement);
         }
-        let surveys = asked.into_iter().map(|(node, ids)| survey(groups, node, ids));
+        let surveys = asked
+            .into_iter()
+            .map(|(node, ids)| survey(groups, node, ids));
         let mut reports = BTreeMap::<GroupId, Vec<_>>::new();
         for (group, report) in join_all(surveys).await.into_iter().flatten() {
             reports.entry(group).or_default().push(report);
@@ -70,7 +72,9 @@ pub(crate) async fn choose(
             let majority = quorum(placement.voters.len());
             let is_stale = consistency == Consistency::Stale;
             let found = best(&reports, majority, own);
-            if let Some((node, is_complete)) = found.filter(|_| is_stale || reports.len() >= majority) {
+            if let Some((node, is_complete)) =
+                found.filter(|_| is_stale || reports.len() >= majority)
+            {
                 chosen.entry(node).or_default().push(Source {
                     group: channel.group,
                     channel: channel.id,
@@ -84,13 +88,16 @@ pub(crate) async fn choose(
 
 /// Makes these local replicas complete, and returns those that are.
 pub(crate) async fn prepare(groups: &Arc<Groups>, sources: Vec<Source>) -> Vec<Source> {
-    let (behind, mut ready): (Vec<_>, Vec<_>) = sources.into_iter().partition(|it| it.must_catch_up);
+    let (behind, mut ready): (Vec<_>, Vec<_>) =
+        sources.into_iter().partition(|it| it.must_catch_up);
     let catch_up = |source: Source| async move {
         let group = groups.get(GroupId(source.group));
         group.load_record();
         (group.can_serve_locally() && group.is_caught_up().await.is_ok()).then_some(source)
     };
-    let results = stream::iter(behind).map(catch_up).buffer_unordered(CATCH_UPS_MAX);
+    let results = stream::iter(behind)
+        .map(catch_up)
+        .buffer_unordered(CATCH_UPS_MAX);
     let results = results.take_until(accord_runtime::pause(CATCH_UP_DEADLINE));
     ready.extend(results.collect::<Vec<_>>().await.into_iter().flatten());
     ready
@@ -118,7 +125,9 @@ async fn survey(
     };
     let reports = ids.into_iter().zip(reports.unwrap_or_default());
     let intact = reports.filter(|(_, report)| !report.is_recovering);
-    intact.map(|(id, report)| (id, (node, report.position))).collect()
+    intact
+        .map(|(id, report)| (id, (node, report.position)))
+        .collect()
 }
 
 /// Returns the most advanced replica, if possible that of the node `own`, and whether it is complete.

@@ -337,7 +337,10 @@ mod tests {
             seq: 10,
             author: None,
         });
-        apply(&[delete, Command::Trim(Trim { through: trimmed })], at_ms + 2);
+        apply(
+            &[delete, Command::Trim(Trim { through: trimmed })],
+            at_ms + 2,
+        );
         replicas
     }
 

@@ -6,6 +6,7 @@ mod external_ids;
 mod invites;
 mod members;
 mod reactions;
+mod search;
 mod sign_in;
 
 use accord_jepsen::{Api, ChannelRef, Response};
@@ -18,6 +19,10 @@ use crate::support::{assert_problem, run};
 impl Guarded {
     fn server(&self) -> String {
         format!("/api/servers/{}", self.channel.server)
+    }
+
+    fn admins(&self) -> [Api; 3] {
+        [1, 2, 3].map(|node| self.cluster.api(node).with_token(Some(&self.key)))
     }
 
     /// Makes the server one for members only, and adds these members.
@@ -43,6 +48,13 @@ async fn done(api: &Api, method: &str, path: &str) {
 
 async fn post(api: &Api, channel: &ChannelRef) -> u16 {
     super::say(api, channel, &[]).await.status
+}
+
+/// Posts a message, and returns it.
+async fn write(api: &Api, channel: &ChannelRef, body: Value) -> Value {
+    let answer = send(api, "POST", &channel.messages(), body).await;
+    assert_eq!(answer.status, 201, "{}", answer.text());
+    answer.json().unwrap()
 }
 
 /// Returns one field of each item of a list, which it reads in the smallest pages.

@@ -6,7 +6,7 @@ mod durability;
 mod lagging;
 mod names;
 mod socket_marks;
-mod unread;
+pub(super) mod unread;
 
 use accord_jepsen::{Api, ChannelRef, Response, Socket, wait_until};
 use serde_json::{Value, json};

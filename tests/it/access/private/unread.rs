@@ -7,7 +7,7 @@ use crate::hibernation::{asleep, wakes_of};
 use crate::support::{assert_problem, options, run};
 
 /// Starts a cluster whose channels fall asleep quickly.
-async fn sleepy_team(replication: u64) -> Guarded {
+pub async fn sleepy_team(replication: u64) -> Guarded {
     let raft = RaftOptions {
         idle_ms: Some(300),
         ..RaftOptions::default()
