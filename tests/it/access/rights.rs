@@ -108,7 +108,12 @@ pub fn target(path: &str, channel: &ChannelRef) -> String {
         .replace("members/{user}", "members/ada")
         .replace("{user}", "events");
     assert!(!filled.contains('{'), "{path} has an unknown parameter");
-    format!("{filled}?after=9")
+    let words = if path.ends_with("/search") {
+        "&q=absent"
+    } else {
+        ""
+    };
+    format!("{filled}?after=9{words}")
 }
 
 #[test]
@@ -207,7 +212,7 @@ fn no_route_answers_without_its_right() {
             assert_problem(&ask(&banned).await, 403);
             // A user without rights gets an empty list.
             let is_list = method == "GET"
-                && ["/servers", "/channels", "/agents"]
+                && ["/servers", "/channels", "/agents", "{server}/search"]
                     .iter()
                     .any(|last| path.ends_with(last));
             if !is_list && (path.contains("{server}") || needed == "manage") {
