@@ -32,6 +32,7 @@ use crate::ops::members;
 use crate::ops::members::Members;
 use crate::parse::parse_id;
 use crate::parse::query::Query;
+use crate::parse::query::QueryError;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::path::User;
 use crate::protocol::problem::Problem;
@@ -103,6 +104,14 @@ pub async fn my_channels(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref())?;
+    match query.text("order")? {
+        None => {}
+        Some("recent") => return Box::pin(super::inbox::list(&app, caller, &query)).await,
+        Some(_) => {
+            let (name, expected) = ("order", "recent".to_owned());
+            return Err(QueryError::Invalid { name, expected }.into());
+        }
+    }
     let (consistency, limit) = (query.consistency()?, query.number("limit", 1..=ITEMS_MAX)?);
     let after = query.text("cursor")?.map(parse_cursor).transpose()?;
     let user = members::acting_user(&app, &caller, Scope::All).await?;

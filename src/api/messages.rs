@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use accord_raft::Messages;
 use accord_raft::Range;
+use accord_raft::ReadMemory;
 use accord_raft::machine::Pos;
 use axum::Extension;
 use axum::extract::RawQuery;
@@ -65,6 +66,7 @@ pub struct Post {
     streaming: Option<bool>,
     timestamp: Option<u64>,
     follows: Option<String>,
+    mentions: Option<Vec<String>>,
 }
 
 pub async fn list(
@@ -76,8 +78,12 @@ pub async fn list(
     // A malformed query is reported before an unknown channel.
     let query = Query::parse(query.as_deref())?;
     let (range, has_changes) = (range(&query)?, query.flag("changes", false)?);
+    let has_replies = query.flag("replies", true)?;
     let reading = reading?;
-    let (page, memory) = reading.run(&app, accord_raft::Query::Range(range)).await?;
+    let (page, memory) = match has_replies {
+        true => reading.run(&app, accord_raft::Query::Range(range)).await?,
+        false => Box::pin(timeline(&app, &reading, range)).await?,
+    };
     let (era, era_now, pos) = (reading.era, reading.era_now(&app)?, page.extent.pos);
     let (tag, is_cached) = match has_changes {
         true => {
@@ -103,7 +109,7 @@ pub async fn list(
     let headers = response.headers_mut();
     headers.insert(ACCORD_SEQ, HeaderValue::from(page.head));
     headers.insert(header::ETAG, tag);
-    if let Some(next) = next_page(range, &page) {
+    if let Some(next) = next_page(range, &page, has_replies) {
         reading.link(&mut response, "messages", next);
     }
     Ok(response)
@@ -125,6 +131,7 @@ pub async fn post(
         is_streaming: post.streaming.unwrap_or(false),
         timestamp_ms: post.timestamp,
         follows: post.follows,
+        mentions: post.mentions.unwrap_or_default(),
     };
     let text = post
         .message
@@ -202,6 +209,24 @@ pub async fn post(
     Ok(response)
 }
 
+/// Reads a range without the replies in threads. Most pages need no deep read, which waits behind searches.
+async fn timeline(
+    app: &App,
+    reading: &Reading,
+    range: Range,
+) -> Result<(Messages, ReadMemory), Problem> {
+    ops::server_members::require_level(app).await?;
+    let read = |is_deep| reading.run(app, accord_raft::Query::Timeline { range, is_deep });
+    let (Range::Latest { limit } | Range::Before { limit, .. } | Range::After { limit, .. }) =
+        range;
+    let (page, memory) = read(false).await?;
+    if page.next.is_none() || page.messages.len() == limit {
+        return Ok((page, memory));
+    }
+    drop((page, memory));
+    read(true).await
+}
+
 fn reply_to(text: &str) -> Result<Uuid, Problem> {
     parse_id(text)
         .ok_or_else(|| Problem::bad_request("The field \"reply_to\" must be the id of a message."))
@@ -233,8 +258,11 @@ fn range(query: &Query) -> Result<Range, QueryError> {
 }
 
 /// Returns the parameters that select the next page in the same direction, if there is one.
-fn next_page(range: Range, page: &Messages) -> Option<String> {
-    let last = page.messages.last()?.seq;
+fn next_page(range: Range, page: &Messages, has_replies: bool) -> Option<String> {
+    let last = match has_replies {
+        true => page.messages.last()?.seq,
+        false => page.next?.seq,
+    };
     let (more, limit, name) = match range {
         Range::Latest { limit } | Range::Before { limit, .. } => {
             (last > page.extent.oldest, limit, "before")

@@ -13,6 +13,7 @@ mod conditions;
 pub mod events;
 pub mod extract;
 pub mod health;
+pub mod inbox;
 pub mod jobs;
 pub mod members;
 pub mod membership;

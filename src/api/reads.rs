@@ -171,7 +171,7 @@ impl Reading {
         if self.consistency == Consistency::Stale {
             cursor += "&consistency=stale";
         }
-        for name in ["era", "changes", "username", "q"] {
+        for name in ["era", "changes", "replies", "username", "q"] {
             if let Ok(Some(value)) = self.query.text(name) {
                 // The era was checked to equal the channel's, so it needs no percent-encoding.
                 cursor += &match name {

@@ -14,6 +14,7 @@ use accord_raft::machine::channel::ChangeKind;
 use accord_raft::machine::channel::Details;
 use accord_raft::machine::channel::Event;
 use accord_raft::machine::channel::StateSnapshot;
+use accord_raft::machine::channel::mentions;
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -113,6 +114,9 @@ impl<'a> MessageView<'a> {
 
 fn write_details(out: &mut Vec<u8>, details: &Details) {
     write_data(out, details.data.as_deref());
+    if let Some(list) = &details.mentions {
+        write_field(out, "mentions", &mentions::split(list).collect::<Vec<_>>());
+    }
     if let Some(thread) = details.thread {
         write_field(out, "thread", &thread);
     }

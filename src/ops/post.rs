@@ -7,10 +7,14 @@ use accord_raft::Draft;
 use accord_raft::DraftExtras;
 use accord_raft::ExecuteError;
 use accord_raft::Position;
+use accord_raft::WriteError;
 use accord_raft::machine::channel::Details;
 use accord_raft::machine::channel::ExtrasRejection;
 use accord_raft::machine::channel::PostRejection;
 use accord_raft::machine::channel::STREAMS_MAX;
+use accord_raft::machine::channel::mentions;
+use accord_raft::machine::channel::mentions::MENTIONS_MAX;
+use accord_raft::machine::directory::PEOPLE_LEVEL;
 use accord_raft::names::IdempotencyKey;
 use accord_raft::names::MessageBody;
 use accord_raft::names::Username;
@@ -89,8 +93,11 @@ impl Sent {
     }
 
     pub fn text_bytes(&self) -> usize {
-        let data = self.extras.as_ref().and_then(|extras| extras.data.as_ref());
-        self.message.as_str().len() + data.map_or(0, String::len)
+        let texts = self
+            .extras
+            .iter()
+            .flat_map(|it| it.data.iter().chain(&it.mentions));
+        self.message.as_str().len() + texts.map(String::len).sum::<usize>()
     }
 
     /// Calls `write` with the committed message. A retry gets the same bytes as the first post, unless the
@@ -107,6 +114,7 @@ impl Sent {
             return write(&MessageView::of(stored, display_name.as_ref()));
         }
         let details = self.extras.as_ref().map(|extras| Details {
+            mentions: extras.mentions.as_deref().map(Into::into),
             data: extras.data.as_deref().map(Into::into),
             thread: extras.thread,
             is_streaming: extras.is_streaming,
@@ -207,12 +215,40 @@ fn validate_extras(
         }
     }
     Ok(Arc::new(DraftExtras {
+        mentions: validate_mentions(app, &extras.mentions)?,
         data: extras.data,
         thread: extras.thread,
         is_streaming: extras.is_streaming,
         timestamp_ms: extras.timestamp_ms,
         follows: extras.follows.map(IdempotencyKey::parse).transpose()?,
     }))
+}
+
+/// Returns the mentioned users in the form that a command stores, without repeats. They need not be members.
+fn validate_mentions(app: &App, names: &[String]) -> Result<Option<String>, Problem> {
+    if names.is_empty() {
+        return Ok(None);
+    }
+    if names.len() > MENTIONS_MAX {
+        return Err(Problem::bad_request(format!(
+            "The field \"mentions\" can name at most {MENTIONS_MAX} users."
+        )));
+    }
+    let mut distinct = Vec::new();
+    for name in names.iter().map(String::as_str) {
+        Username::parse_subject(name)
+            .map_err(|error| Problem::from(error).and("This concerns the field \"mentions\"."))?;
+        if !distinct.contains(&name) {
+            distinct.push(name);
+        }
+    }
+    if !super::server_members::is_supported(app) {
+        let too_low = WriteError::LevelTooLow {
+            needed: PEOPLE_LEVEL,
+        };
+        return Err(Problem::of_write(too_low, RetryAdvice::Idempotent));
+    }
+    Ok(Some(mentions::join(distinct)))
 }
 
 /// Checks the combined size of a message's text and data.

@@ -71,10 +71,10 @@ impl Schedule<'_> {
         if draft
             .extras
             .as_ref()
-            .is_some_and(|it| it.is_streaming || it.timestamp_ms.is_some())
+            .is_some_and(|it| it.is_streaming || it.timestamp_ms.is_some() || it.mentions.is_some())
         {
             return Err(Problem::bad_request(
-                "A message with \"deliver_at\" cannot have \"streaming\" or \"timestamp\".",
+                "A message with \"deliver_at\" cannot have \"streaming\", \"timestamp\" or \"mentions\".",
             ));
         }
         let repeat = RetryAdvice::of_key(draft.key.as_ref());

@@ -16,6 +16,7 @@ pub struct PostExtras {
     pub is_streaming: bool,
     pub timestamp_ms: Option<u64>,
     pub follows: Option<String>,
+    pub mentions: Vec<String>,
 }
 
 impl PostExtras {
@@ -25,7 +26,8 @@ impl PostExtras {
     }
 
     pub fn text_bytes(&self) -> usize {
-        self.data.iter().chain(&self.follows).map(String::len).sum()
+        let texts = self.data.iter().chain(&self.follows).chain(&self.mentions);
+        texts.map(String::len).sum()
     }
 
     pub fn allows_no_text(&self) -> bool {

@@ -34,6 +34,7 @@ struct MessageFields {
     streaming: Option<bool>,
     timestamp: Option<u64>,
     follows: Option<String>,
+    mentions: Option<Vec<String>>,
     deliver_at: Option<u64>,
 }
 
@@ -142,6 +143,7 @@ impl MessageFields {
             is_streaming: self.streaming.unwrap_or(false),
             timestamp_ms: self.timestamp,
             follows: self.follows,
+            mentions: self.mentions.unwrap_or_default(),
         };
         let reply_to = self
             .reply_to

@@ -18,6 +18,11 @@ pub struct MembershipView {
     pub head: u64,
     pub read_seq: u64,
     pub unread: u64,
+    /// Only an inbox shows these two when they are false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub muted: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub marked_unread: Option<bool>,
     #[serde(flatten)]
     pub direct: Option<DirectUsers>,
 }

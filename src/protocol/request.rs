@@ -154,6 +154,7 @@ struct ClientFrame {
     streaming: Option<IgnoredAny>,
     timestamp: Option<IgnoredAny>,
     follows: Option<IgnoredAny>,
+    mentions: Option<IgnoredAny>,
     /// Declared so that the first pass does not copy the conditions of a `transact`.
     r#if: Option<IgnoredAny>,
 }
@@ -165,6 +166,7 @@ struct ExtrasFields {
     streaming: Option<bool>,
     timestamp: Option<u64>,
     follows: Option<String>,
+    mentions: Option<Vec<String>>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -376,6 +378,7 @@ fn send(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
         frame.streaming,
         frame.timestamp,
         frame.follows,
+        frame.mentions,
     ];
     let mut extras = PostExtras::default();
     if present.iter().any(Option::is_some) {
@@ -386,6 +389,7 @@ fn send(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
             is_streaming: found.streaming.unwrap_or(false),
             timestamp_ms: found.timestamp,
             follows: found.follows,
+            mentions: found.mentions.unwrap_or_default(),
         };
     }
     let message = match frame.message {

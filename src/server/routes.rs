@@ -21,6 +21,7 @@ use crate::api::channels;
 use crate::api::cluster;
 use crate::api::events;
 use crate::api::health;
+use crate::api::inbox;
 use crate::api::jobs;
 use crate::api::members;
 use crate::api::membership;
@@ -86,6 +87,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/agents", Need::List, agents::list, &[])
         .add(Method::POST, "/api/agents/{name}/claim", Need::Work, work::claim, &[Json])
         .add(Method::GET, "/api/me/channels", Need::List, members::my_channels, &[])
+        .add(Method::PATCH, "/api/me/channels/{channel}", Need::Own, inbox::set_preferences, &[Json, User])
         .add(Method::GET, "/api/me/blocks", Need::List, blocks::list, &[])
         .add(Method::PUT, "/api/me/blocks/{user}", Need::Own, blocks::block, &[User])
         .add(Method::DELETE, "/api/me/blocks/{user}", Need::Own, blocks::unblock, &[User])

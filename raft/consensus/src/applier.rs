@@ -449,6 +449,7 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
                 | CreateServerWith(_)
                 | CreateAdmitting(_)
                 | AdmitMember(_)
+                | SetPreferences(_)
         )
     };
     Batch::read(batch).is_ok_and(|batch| {

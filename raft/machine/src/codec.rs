@@ -7,6 +7,10 @@
 //! trailing bytes. A record (a row, or a list of responses) starts with a version byte.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::EncodeError;
+use bincode::{Decode as _, Encode as _};
 use thiserror::Error;
 
 /// The maximum size of a part, including its header. A part is one frame on a peer link, and a leader must be
@@ -23,6 +27,9 @@ const CONFIG: Configuration<LittleEndian, Varint, Limit<DECODE_BYTES_MAX>> =
 
 /// The initial capacity of a record's buffer. The rows that change with every entry fit without reallocation.
 const RECORD_CAPACITY_BYTES: usize = 64;
+
+/// The tag that follows the two of an `Option`.
+const ADDED_TAG: u8 = 2;
 
 /// The error for bytes that are not a valid encoding of the expected type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -53,6 +60,35 @@ pub(super) fn decode_first<'a, T: bincode::BorrowDecode<'a, ()>>(
     bytes: &'a [u8],
 ) -> Result<(T, usize), DecodeError> {
     bincode::borrow_decode_from_slice(bytes, CONFIG).map_err(|_| DecodeError)
+}
+
+/// Encodes `added` and then `first`, in a type whose released form starts with the optional field `first`. Without
+/// `added`, the bytes are the released ones.
+pub(super) fn encode_added<T: bincode::Encode>(
+    added: Option<&T>,
+    first: Option<&T>,
+    encoder: &mut impl Encoder,
+) -> Result<(), EncodeError> {
+    if let Some(added) = added {
+        (ADDED_TAG, added).encode(encoder)?;
+    }
+    first.encode(encoder)
+}
+
+/// Decodes the two fields of [`encode_added`] with `field`.
+pub(super) fn decode_added<T, D: Decoder>(
+    decoder: &mut D,
+    field: impl Fn(&mut D) -> Result<T, bincode::error::DecodeError>,
+) -> Result<(Option<T>, Option<T>), bincode::error::DecodeError> {
+    let (mut tag, mut added) = (u8::decode(decoder)?, None);
+    if tag == ADDED_TAG {
+        (added, tag) = (Some(field(decoder)?), u8::decode(decoder)?);
+    }
+    match tag {
+        0 => Ok((added, None)),
+        1 => Ok((added, Some(field(decoder)?))),
+        _ => Err(bincode::error::DecodeError::Other("invalid option")),
+    }
 }
 
 /// Encodes a record: the version byte, then the value.

@@ -35,6 +35,8 @@ pub struct Post<'a> {
     pub streaming: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timestamp: Option<u64>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    pub mentions: &'a [String],
 }
 
 #[derive(Deserialize, Serialize)]
@@ -59,7 +61,11 @@ pub struct Message {
 impl Post<'_> {
     /// Returns whether the post has a field that an older node would silently drop.
     pub fn needs_changes(&self) -> bool {
-        self.data.is_some() || self.thread.is_some() || self.streaming || self.timestamp.is_some()
+        self.data.is_some()
+            || self.thread.is_some()
+            || self.streaming
+            || self.timestamp.is_some()
+            || !self.mentions.is_empty()
     }
 }
 

@@ -61,6 +61,8 @@ pub enum Command {
     Join(Arguments<people::JoinOptions>),
     /// List the users whom you block, or block or unblock one.
     Blocks(Arguments<people::BlocksOptions>),
+    /// List your channels with their unread counts and last messages, most recent first.
+    Inbox(Arguments<people::InboxOptions>),
     /// Show or change the name, topic, data and retention of a server or a channel.
     Settings(Arguments<settings::Options>),
     /// Show a server's usage and quota, or change the quota.
@@ -132,6 +134,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::Invites(arguments) => arguments.execute(people::invites),
         Command::Join(arguments) => arguments.execute(people::join),
         Command::Blocks(arguments) => arguments.execute(people::blocks),
+        Command::Inbox(arguments) => arguments.execute(people::inbox),
         Command::Settings(arguments) => arguments.execute(settings::run),
         Command::Quota(arguments) => arguments.execute(quota::run),
         Command::Subscriptions(command) => subscriptions::run(command),

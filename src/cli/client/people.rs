@@ -1,4 +1,4 @@
-//! `accord members`, `accord invites`, `accord join` and `accord blocks`.
+//! `accord members`, `accord invites`, `accord join`, `accord blocks` and `accord inbox`.
 
 use std::time::Duration;
 use std::time::UNIX_EPOCH;
@@ -19,6 +19,9 @@ use super::output::Output;
 use super::output::note;
 use super::output::printable;
 use super::output::table;
+
+/// The length to which `accord inbox` cuts a message.
+const PREVIEW_CHARS: usize = 60;
 
 #[derive(Debug, clap::Args)]
 pub struct MembersOptions {
@@ -68,6 +71,17 @@ pub struct BlocksOptions {
     /// Lift the block of this user
     #[arg(long, value_name = "USER", value_parser = parse_user, conflicts_with = "add")]
     remove: Option<String>,
+    /// Act as this user [default: the token's user]
+    #[arg(long, env = "ACCORD_USER", value_name = "NAME")]
+    user: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct InboxOptions {
+    /// Print this many channels
+    #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 50)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    limit: u32,
     /// Act as this user [default: the token's user]
     #[arg(long, env = "ACCORD_USER", value_name = "NAME")]
     user: Option<String>,
@@ -153,6 +167,25 @@ pub async fn blocks(nodes: &Nodes, output: Output, options: BlocksOptions) -> Re
     let users: Vec<Value> = read_list(nodes, &format!("{path}{query}")).await?;
     let row = |user: &Value| [text(&user["username"]), text(&user["display_name"])];
     output.print(&users, || table(["USER", "NAME"], users.iter().map(row)))
+}
+
+pub async fn inbox(nodes: &Nodes, output: Output, options: InboxOptions) -> Result<(), Error> {
+    let mut path = format!("api/me/channels?order=recent&limit={}", options.limit);
+    path.extend(
+        options
+            .user
+            .map(|user| format!("&username={}", encoded(&user))),
+    );
+    let items: Vec<Value> = nodes.fetch(&Request::get(path)).await?.into_body();
+    let row = |item: &Value| {
+        let last = &item["last_message"];
+        let start: String = text(&last["message"]).chars().take(PREVIEW_CHARS).collect();
+        let [name, unread, mentions] =
+            ["name", "unread", "mentions"].map(|field| text(&item[field]));
+        [name, unread, mentions, text(&last["username"]), start]
+    };
+    let columns = ["CHANNEL", "UNREAD", "MENTIONS", "FROM", "LAST MESSAGE"];
+    output.print(&items, || table(columns, items.iter().map(row)))
 }
 
 async fn server_path(nodes: &Nodes, server: &str) -> Result<String, Error> {

@@ -40,6 +40,9 @@ pub struct Options {
     /// Post in the thread of this message
     #[arg(long, value_name = "SEQ")]
     thread: Option<u64>,
+    /// Mention this user; can be repeated
+    #[arg(long, value_name = "USER")]
+    mention: Vec<String>,
     /// The id of the message to reply to
     #[arg(long, value_name = "ID")]
     reply_to: Option<Uuid>,
@@ -61,6 +64,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         data: options.data.as_deref(),
         thread: options.thread,
         streaming: options.stream,
+        mentions: &options.mention,
         ..Post::default()
     };
     let channel = options.channel.resolve_for(nodes, user.as_deref()).await?;

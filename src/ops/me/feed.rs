@@ -244,7 +244,9 @@ impl Feed {
             let channel = Uuid::from_bytes(ids.1);
             match (self.channels.get_mut(&ids), member) {
                 (Some(sent), Some(member))
-                    if sent.is_shown && sent.member.left_at == member.left_at =>
+                    if sent.is_shown
+                        && sent.member.left_at == member.left_at
+                        && sent.member.preferences == member.preferences =>
                 {
                     let seq = member.read_seq;
                     if std::mem::replace(&mut sent.member, member).read_seq != seq {

@@ -7,6 +7,7 @@
 //! ```
 
 mod feed;
+pub mod inbox;
 mod watchers;
 
 use accord_raft::ChannelHead;
@@ -62,20 +63,7 @@ impl Me {
         let mut views = Vec::new();
         loop {
             let wanted = PAGE_RELATIONS.min(limit - views.len());
-            let relations = app.node.relations(&self.user, None, after, wanted).await?;
-            after = relations
-                .last()
-                .filter(|_| relations.len() == wanted)
-                .map(|(ids, _)| *ids);
-            let mut readable = Vec::new();
-            for (ids, relation) in relations {
-                match self.member(app, ids, relation) {
-                    Ok(member) => readable.extend(member.map(|member| (ids, member))),
-                    Err(Refusal::DirectoryUnavailable(error)) => return Err(error),
-                    Err(_) => {}
-                }
-            }
-            let mut memberships = look_up(app, readable)?;
+            let mut memberships = self.next_memberships(app, &mut after, wanted).await?;
             read_heads(app, &mut memberships).await?;
             for membership in memberships.iter().filter(|it| it.is_shown()) {
                 views.push(membership.view(app).await?);
@@ -85,6 +73,26 @@ impl Me {
             }
             tokio::task::yield_now().await;
         }
+    }
+
+    /// Returns the memberships in the next `wanted` relations, without their heads. Sets `after` to `None` at the end.
+    async fn next_memberships(
+        &self,
+        app: &App,
+        after: &mut Option<ChannelIds>,
+        wanted: usize,
+    ) -> Result<Vec<Membership>, ReadError> {
+        let relations = app.node.relations(&self.user, None, *after, wanted).await?;
+        *after = relations.get(wanted - 1).map(|(ids, _)| *ids);
+        let mut readable = Vec::new();
+        for (ids, relation) in relations {
+            match self.member(app, ids, relation) {
+                Ok(member) => readable.extend(member.map(|member| (ids, member))),
+                Err(Refusal::DirectoryUnavailable(error)) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        look_up(app, readable)
     }
 
     /// Returns the membership in a relation, and fails if the caller may not read its channel.
@@ -122,7 +130,7 @@ impl Membership {
 
     async fn view(&self, app: &App) -> Result<MembershipView, ReadError> {
         let (channel, direct) = (&self.listed.channel, direct_users(app, &self.listed).await?);
-        let read_seq = self.member.read_seq;
+        let (read_seq, preferences) = (self.member.read_seq, self.member.preferences);
         Ok(MembershipView {
             id: Uuid::from_bytes(channel.id),
             server_id: Uuid::from_bytes(channel.server),
@@ -136,6 +144,8 @@ impl Membership {
                 .head
                 .seq
                 .saturating_sub(read_seq.max(self.head.trimmed)),
+            muted: preferences.is_muted.then_some(true),
+            marked_unread: preferences.is_marked_unread.then_some(true),
             direct,
         })
     }

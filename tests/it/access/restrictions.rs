@@ -31,6 +31,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE /api/dev/nodes/{node}", "{}", "~username"),
     ("POST /api/dev/nodes/{node}/kill", "{}", "~username"),
     ("POST /api/dev/nodes/{node}/start", "{}", "~username"),
+    ("PATCH /api/me/channels/{channel}", r#"{"muted":true}"#, ""),
     ("PUT /api/me/blocks/{user}", "{}", ""),
     ("DELETE /api/me/blocks/{user}", "{}", ""),
     ("POST /api/invites/accept", r#"{"code":"new"}"#, ""),
@@ -110,7 +111,7 @@ const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api 
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
     Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
     system_prompt triggers until usage wait_ms \
-    delay_ms endpoint events_max from receipts types external_id code";
+    delay_ms endpoint events_max from receipts types external_id code mentions muted marked_unread";
 /// The limits that only one route knows. Released programs may send these names to others, which ignore them.
 const OWN_LIMITS: [&str; 3] = ["expires_at", "uses_max", "former_users"];
 

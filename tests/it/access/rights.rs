@@ -27,7 +27,7 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         _ if has("/subscriptions") => "manage",
         _ if has("/jobs/{job}/") => return None,
         _ if path.ends_with("/claim") => "work",
-        _ if has("/blocks") || has("/accept") => "a user",
+        _ if has("/blocks") || has("/accept") || has("/me/channels/") => "a user",
         _ if has("/invites") || has("{server}/members/") => "manage",
         "GET" if path.ends_with("/usage") || path.ends_with("{name}") => "manage",
         "GET" => "read",
@@ -164,7 +164,7 @@ fn anonymous_writers_edit_and_delete_only_with_anonymous_manage() {
                         "{route}"
                     );
                 } else if manages
-                    && ["/api/dev/", "{name}/", "/accept"]
+                    && ["/api/dev/", "{name}/", "/accept", "/me/channels/"]
                         .iter()
                         .any(|it| path.contains(it))
                 {

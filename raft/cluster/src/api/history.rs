@@ -62,6 +62,11 @@ pub enum Query {
         after: String,
         limit: usize,
     },
+    /// A range without the replies in threads. A deep read skips far more of them, and waits for a turn as a search does.
+    Timeline {
+        range: Range,
+        is_deep: bool,
+    },
 }
 
 /// A request for the page that follows a subscriber's cursor.
@@ -81,7 +86,11 @@ impl Query {
     /// Returns the position after which the query must find every message.
     pub(crate) fn cursor(&self) -> Option<Pos> {
         match self {
-            Query::Range(Range::After { seq, .. }) => Some(Pos::of(*seq)),
+            Query::Range(Range::After { seq, .. })
+            | Query::Timeline {
+                range: Range::After { seq, .. },
+                ..
+            } => Some(Pos::of(*seq)),
             Query::Replay(replay) | Query::ReplayAfterSnapshot { replay, .. } => Some(replay.after),
             Query::Extent
             | Query::Range(_)
@@ -89,6 +98,7 @@ impl Query {
             | Query::RepliesBefore { .. }
             | Query::Search { .. }
             | Query::Reactions { .. }
+            | Query::Timeline { .. }
             | Query::State { .. } => None,
         }
     }
@@ -105,7 +115,7 @@ pub struct Messages {
     pub head: u64,
     /// The bounds of that replica's history.
     pub extent: Extent,
-    /// The position that a replay has reached, or at which a search or a thread continues.
+    /// The position that a replay has reached, or at which a search, a thread or a timeline continues.
     pub next: Option<Pos>,
 }
 

@@ -182,6 +182,7 @@ pub struct Draft {
 /// The owned form of [`Extras`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DraftExtras {
+    pub mentions: Option<String>,
     pub data: Option<String>,
     pub thread: Option<u64>,
     pub is_streaming: bool,
@@ -192,6 +193,7 @@ pub struct DraftExtras {
 impl DraftExtras {
     pub(crate) fn borrowed(&self) -> Extras<'_> {
         Extras {
+            mentions: self.mentions.as_deref(),
             data: self.data.as_deref(),
             thread: self.thread,
             is_streaming: self.is_streaming,

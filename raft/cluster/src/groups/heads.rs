@@ -10,6 +10,7 @@ use accord_machine::DIRECTORY;
 use accord_machine::channel;
 use accord_machine::directory;
 use accord_machine::directory::MEMBERS_LEVEL;
+use accord_machine::directory::PEOPLE_LEVEL;
 use accord_machine::directory::moves;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
@@ -46,6 +47,20 @@ pub struct ChannelHead {
     pub trimmed: u64,
 }
 
+impl ChannelHead {
+    fn raise(&mut self, other: ChannelHead) {
+        self.seq = self.seq.max(other.seq);
+        self.trimmed = self.trimmed.max(other.trimmed);
+    }
+}
+
+/// A channel's head, and an upper bound on the timestamp of its last message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Activity {
+    pub head: ChannelHead,
+    pub clock_ms: u64,
+}
+
 /// Heads by group number.
 pub type Heads = BTreeMap<u64, ChannelHead>;
 
@@ -66,24 +81,50 @@ impl Request for ReadHeads {
     type Response = Bincode<Heads, BODY_BYTES_MAX>;
 }
 
+/// Like [`ReadHeads`] for some groups, but also returns their clocks.
+pub(crate) struct ReadActivity;
+
+impl Request for ReadActivity {
+    const KIND: u8 = 58;
+    const LEVEL: u32 = PEOPLE_LEVEL;
+    type Body = Bincode<Vec<u64>, BODY_BYTES_MAX>;
+    type Response = Bincode<BTreeMap<u64, Activity>, BODY_BYTES_MAX>;
+}
+
 /// Returns the highest head among each channel's reachable replicas, because one that sleeps may lag. A channel
 /// without a reachable replica is missing from the result.
 pub(crate) async fn of(groups: &Arc<Groups>, channels: &[&Channel]) -> Result<Heads, ReadError> {
-    let (ctx, mut asked) = (&groups.ctx, BTreeMap::<NodeId, Vec<u64>>::new());
-    let rows = ctx.directory_rows();
-    for channel in channels {
-        let placement = moves::placement(&rows, channel).map_err(storage_error)?;
-        for node in placement.voters {
-            asked.entry(node).or_default().push(channel.group);
-        }
-    }
     let ask = |(node, ids)| async move {
-        match node == ctx.node() {
-            true => read_stored(groups, ids).await.unwrap_or_default(),
+        match node == groups.ctx.node() {
+            true => heads_of(read_stored(groups, ids).await.unwrap_or_default()),
             false => fetch(groups, node, &Selection::Groups(ids)).await,
         }
     };
-    Ok(highest(join_all(asked.into_iter().map(ask)).await))
+    Ok(highest(
+        join_all(by_node(groups, channels)?.into_iter().map(ask)).await,
+    ))
+}
+
+/// Like [`of`], with the clocks.
+pub(crate) async fn activity(
+    groups: &Arc<Groups>,
+    channels: &[&Channel],
+) -> Result<BTreeMap<u64, Activity>, ReadError> {
+    let ask = |(node, ids)| async move {
+        if node == groups.ctx.node() {
+            return read_stored(groups, ids).await.ok();
+        }
+        let peer = groups.ctx.peer(node).filter(|peer| peer.is_up())?;
+        ReadActivity::call(&peer, &ids, DEADLINE).await.ok()
+    };
+    let responses = join_all(by_node(groups, channels)?.into_iter().map(ask)).await;
+    let mut merged = BTreeMap::<u64, Activity>::new();
+    for (group, found) in responses.into_iter().flatten().flatten() {
+        let known = merged.entry(group).or_default();
+        known.head.raise(found.head);
+        known.clock_ms = known.clock_ms.max(found.clock_ms);
+    }
+    Ok(merged)
 }
 
 /// Returns the heads of the channels that are awake anywhere. `trimmed` is 0 in all of them.
@@ -106,30 +147,71 @@ pub(crate) async fn serve(
     match request {
         Selection::Groups(mut ids) => {
             ids.truncate(HEADS_MAX);
-            read_stored(&groups, ids).await.map_err(Rejection::of)
+            read_stored(&groups, ids)
+                .await
+                .map(heads_of)
+                .map_err(Rejection::of)
         }
         Selection::Awake => Ok(read_awake(&groups, Some(from))),
     }
 }
 
+pub(crate) async fn serve_activity(
+    groups: Arc<Groups>,
+    _: NodeId,
+    mut ids: Vec<u64>,
+) -> Result<BTreeMap<u64, Activity>, Rejection> {
+    ids.truncate(HEADS_MAX);
+    read_stored(&groups, ids).await.map_err(Rejection::of)
+}
+
 /// Returns the head of the local replica, which is empty if this node has none or cannot read it.
-pub(crate) fn local(groups: &Groups, id: GroupId) -> Result<ChannelHead, ReadError> {
+pub(crate) fn local(groups: &Groups, id: GroupId) -> Result<Activity, ReadError> {
     let row = groups.ctx.store.state_row(id, &channel::head_key());
     if row.is_err() && groups.ctx.store.is_damaged(id) {
-        return Ok(ChannelHead::default());
+        return Ok(Activity::default());
     }
     let head = channel::decode_head(row.map_err(storage_error)?.as_deref());
     let head = head.map_err(storage_error)?;
     // A message is acknowledged before its rows can be read.
     let announced = groups.registry.look(id, |group| group.open_replica());
     let announced = announced.flatten().map_or(0, |replica| replica.tap.head());
-    Ok(ChannelHead {
-        seq: head.seq.max(announced),
-        trimmed: head.oldest() - 1,
+    Ok(Activity {
+        head: ChannelHead {
+            seq: head.seq.max(announced),
+            trimmed: head.oldest() - 1,
+        },
+        clock_ms: if announced > head.seq {
+            u64::MAX
+        } else {
+            head.clock_ms
+        },
     })
 }
 
-async fn read_stored(groups: &Arc<Groups>, mut ids: Vec<u64>) -> Result<Heads, ReadError> {
+/// Returns the groups of these channels by the nodes of their replicas.
+fn by_node(
+    groups: &Groups,
+    channels: &[&Channel],
+) -> Result<BTreeMap<NodeId, Vec<u64>>, ReadError> {
+    let (rows, mut asked) = (groups.ctx.directory_rows(), BTreeMap::<_, Vec<_>>::new());
+    for channel in channels {
+        let placement = moves::placement(&rows, channel).map_err(storage_error)?;
+        for node in placement.voters {
+            asked.entry(node).or_default().push(channel.group);
+        }
+    }
+    Ok(asked)
+}
+
+fn heads_of(found: BTreeMap<u64, Activity>) -> Heads {
+    found.into_iter().map(|(id, it)| (id, it.head)).collect()
+}
+
+async fn read_stored(
+    groups: &Arc<Groups>,
+    mut ids: Vec<u64>,
+) -> Result<BTreeMap<u64, Activity>, ReadError> {
     ids.retain(|id| *id != DIRECTORY.0);
     // A store that this process created has survived no crash.
     if groups.ctx.store.recovered_sequence() > 0 {
@@ -228,9 +310,7 @@ async fn fetch(groups: &Groups, node: NodeId, request: &Selection) -> Heads {
 fn highest(all: Vec<Heads>) -> Heads {
     let merge = |mut merged: Heads, heads: Heads| {
         for (group, head) in heads {
-            let known = merged.entry(group).or_default();
-            known.seq = known.seq.max(head.seq);
-            known.trimmed = known.trimmed.max(head.trimmed);
+            merged.entry(group).or_default().raise(head);
         }
         merged
     };

@@ -45,6 +45,16 @@ const ITEM_BYTES: usize = 400;
 /// The maximum wait for a search's turn. It leaves the client time to try another node.
 pub(super) const SEARCH_WAIT_MAX: Duration = Duration::from_secs(3);
 
+/// The messages that a timeline reads without a turn, and with one. The latter take a few tenths of a second.
+const TIMELINE_WORK: PageLimit = PageLimit {
+    items: 2 * MESSAGES_MAX,
+    bytes: 2 * SMALL_BYTES,
+};
+const DEEP_TIMELINE_WORK: PageLimit = PageLimit {
+    items: 200_000,
+    bytes: 64 << 20,
+};
+
 /// The pools that reads draw from.
 pub(crate) struct ReadPools {
     pub(crate) responses: Arc<Pool>,
@@ -82,7 +92,7 @@ impl ReadMemory {
     ///
     /// # Errors
     /// `Busy` after the maximum wait.
-    pub(crate) async fn wait_for(&mut self, bytes: usize) -> Result<(), ReadError> {
+    pub async fn wait_for(&mut self, bytes: usize) -> Result<(), ReadError> {
         // The margin lets the next attempt succeed although the channel has grown meanwhile.
         let bytes = bytes + bytes / 16;
         let Some(wait_max) = &mut self.wait_max else {
@@ -174,7 +184,9 @@ impl Read<'_> {
         is_large: bool,
     ) -> Result<Messages, ReadError> {
         let turn = match self.query {
-            Query::Search { .. } | Query::Reactions { .. } => {
+            Query::Search { .. }
+            | Query::Reactions { .. }
+            | Query::Timeline { is_deep: true, .. } => {
                 let turn = pools.scans.take_within(share, 1, SEARCH_WAIT_MAX);
                 turn.await.ok_or(ReadError::Busy)?
             }
@@ -203,6 +215,7 @@ fn page_bytes_max(query: &Query) -> usize {
         Query::Range(_)
         | Query::Replies { .. }
         | Query::RepliesBefore { .. }
+        | Query::Timeline { .. }
         | Query::Search { .. } => BYTES_MAX,
     }
 }
@@ -297,17 +310,18 @@ fn run(
     match *query {
         Query::Extent => {}
         Query::Range(range) => {
-            found.messages = match range {
-                Range::Latest { limit: items } => {
-                    history.page(u64::MAX, Order::Descending, limit(items))?
-                }
-                Range::Before { seq, limit: items } => {
-                    history.page(seq.saturating_sub(1), Order::Descending, limit(items))?
-                }
-                Range::After { seq, limit: items } => {
-                    history.page(seq.saturating_add(1), Order::Ascending, limit(items))?
-                }
+            let (from, order, items) = start_of(range);
+            found.messages = history.page(from, order, limit(items))?;
+        }
+        Query::Timeline { range, is_deep } => {
+            let (from, order, items) = start_of(range);
+            let work = if is_deep {
+                DEEP_TIMELINE_WORK
+            } else {
+                TIMELINE_WORK
             };
+            let (page, next) = history.timeline(from, order, limit(items), work)?;
+            (found.messages, found.next) = (page, next.map(Pos::of));
         }
         Query::Replies {
             root,
@@ -375,4 +389,13 @@ fn run(
         history.mark_own_reactions(&mut found.messages, reader)?;
     }
     Ok(found)
+}
+
+/// Returns the first `seq`, the direction and the limit of a range.
+fn start_of(range: Range) -> (u64, Order, usize) {
+    match range {
+        Range::Latest { limit } => (u64::MAX, Order::Descending, limit),
+        Range::Before { seq, limit } => (seq.saturating_sub(1), Order::Descending, limit),
+        Range::After { seq, limit } => (seq.saturating_add(1), Order::Ascending, limit),
+    }
 }

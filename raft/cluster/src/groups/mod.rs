@@ -18,6 +18,7 @@ mod open;
 pub(crate) mod openings;
 mod position_rounds;
 pub(crate) mod positions;
+pub(crate) mod previews;
 pub(crate) mod readmission;
 pub(crate) mod recovery;
 pub(crate) mod registry;

@@ -240,6 +240,8 @@ impl Node {
     /// # Errors
     /// `Storage`.
     pub fn local_head(&self, channel: &Channel) -> Result<u64, ReadError> {
-        Ok(heads::local(self.groups(), GroupId(channel.group))?.seq)
+        Ok(heads::local(self.groups(), GroupId(channel.group))?
+            .head
+            .seq)
     }
 }

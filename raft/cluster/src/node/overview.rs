@@ -1,5 +1,7 @@
 //! Reads many channels at once, and wakes none that is idle.
 
+use std::collections::BTreeMap;
+
 use accord_machine::channel::MATCH_BYTES_MAX;
 use accord_machine::channel::Matches;
 use accord_machine::channel::SearchQuery;
@@ -8,7 +10,11 @@ use super::Node;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ReadError;
+use crate::groups::heads;
+use crate::groups::heads::Activity;
 use crate::groups::history::ReadMemory;
+use crate::groups::previews;
+use crate::groups::previews::Previews;
 use crate::groups::search;
 
 /// The memory that a read needs for each of its channels: the record, the replicas' positions and a cursor.
@@ -32,5 +38,30 @@ impl Node {
         memory.wait_for(bytes).await?;
         let share = memory.permit.share();
         search::of(self.groups(), share, channels, query, consistency).await
+    }
+
+    /// Like [`Node::heads`], but also returns each channel's clock.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub async fn activity(
+        &self,
+        channels: &[&Channel],
+    ) -> Result<BTreeMap<u64, Activity>, ReadError> {
+        heads::activity(self.groups(), channels).await
+    }
+
+    /// Returns the previews of at most [`PREVIEWS_MAX`](crate::PREVIEWS_MAX) channels. Each comes with the user's read
+    /// mark.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub async fn previews(
+        &self,
+        user: &str,
+        marked: &[(&Channel, u64)],
+        consistency: Consistency,
+    ) -> Result<Previews, ReadError> {
+        previews::of(self.groups(), user, marked, consistency).await
     }
 }

@@ -37,6 +37,7 @@ use crate::groups::feed;
 use crate::groups::group;
 use crate::groups::heads;
 use crate::groups::offers;
+use crate::groups::previews;
 use crate::groups::recovery::survivors;
 use crate::groups::search;
 use crate::groups::serve;
@@ -108,6 +109,8 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .inline(subscriptions::take::ReturnBatches, subscriptions::take::serve_return)
         .task(subscriptions::lag::ReadLag, subscriptions::lag::serve)
         .task(search::SearchChannels, search::serve)
+        .task(heads::ReadActivity, heads::serve_activity)
+        .task(previews::ReadPreviews, previews::serve)
 }
 
 /// The service that the transport calls for requests and link events.

@@ -129,6 +129,7 @@ fn has_content(message: &Message, draft: &Draft) -> bool {
     let appended = message.body.strip_prefix(draft.body.as_str());
     appended.is_some_and(|it| it.is_empty() || extras.is_streaming)
         && message.data().map(|data| data.as_str()) == extras.data
+        && message.mentions() == extras.mentions
         && message.thread() == extras.thread
         && message.reply_to == draft.reply_to.map(Uuid::into_bytes)
 }

@@ -100,6 +100,7 @@ impl QueryRequest {
             | Query::RepliesBefore { .. }
             | Query::Search { .. }
             | Query::Reactions { .. }
+            | Query::Timeline { .. }
             | Query::State { .. }
             | Query::ReplayAfterSnapshot { .. } => return Err(ReadError::NoLeader),
         };

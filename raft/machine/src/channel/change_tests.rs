@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::client::Client;
 use super::*;
 use crate::testing::{Replicas, encode_part};
-use crate::{Kind, OpResult, Operation, Pos, Response, SessionId};
+use crate::{Kind, OpResult, Operation, Pos, Response, SessionId, codec};
 
 const ALL: PageLimit = PageLimit {
     items: usize::MAX,
@@ -990,4 +990,110 @@ proptest! {
             prop_assert_eq!(measure(&mut tally, &channel, 1), expected);
         }
     }
+}
+
+fn mentioning(list: &str) -> Extras<'_> {
+    Extras {
+        mentions: Some(list),
+        ..plain()
+    }
+}
+
+#[test]
+fn mentions_survive_an_edit_and_its_erasure_and_end_with_their_message() {
+    let (mut channel, list) = (Channel::new(), mentions::join(["ada", "bob", "cy"]));
+    for _ in 0..4 {
+        channel.post("hello", mentioning(&list)).unwrap();
+    }
+    let count =
+        |channel: &Channel, user, after| channel.history().mentioning(user, after).unwrap().len();
+    assert_eq!(channel.history().mentioning("cy", 2).unwrap(), [4, 3]);
+    assert_eq!(channel.history().mention_author(4).unwrap(), "ada");
+    assert_eq!(
+        [("ada", 0), ("bob", 0), ("bob", 4), ("bo", 0)]
+            .map(|(user, after)| count(&channel, user, after)),
+        [0, 4, 0, 0]
+    );
+
+    channel.change(edit(2, "ada", "edited", None)).unwrap();
+    channel.change(delete(3, None)).unwrap();
+    let lists = [2, 3].map(|seq| channel.message(seq).mentions().map(str::to_owned));
+    assert_eq!(
+        (lists, count(&channel, "bob", 0)),
+        ([Some(list.clone()), None], 3)
+    );
+    let mut erased = post("ada", "hello", None, mentioning(&list));
+    erased.clear_text();
+    let mut message = erased.content().unwrap().to_message(&Bytes::new(), 2, 0);
+    assert_eq!(message.mentions(), None);
+    let rows = channel.replicas.rows();
+    let row = message_row::MessageRow::find(rows, 2).unwrap().unwrap();
+    row.update(rows, &mut message).unwrap();
+    assert_eq!(message.mentions(), Some(&*list));
+
+    channel.trim(2);
+    assert_eq!(count(&channel, "bob", 0), 1);
+    channel.trim(4);
+    let mut keys = channel.replicas.rows().state.keys();
+    assert!(keys.all(|key| key[0] < keys::MENTIONS_TAG));
+}
+
+#[test]
+fn mentions_precede_the_released_bytes_and_belong_to_an_idempotency_key() {
+    let released = codec::encode(&in_thread(7));
+    assert_eq!(released, [0, 1, 7, 0, 0, 0]);
+    let extras = Extras {
+        thread: Some(7),
+        ..mentioning("1:a")
+    };
+    let bytes = codec::encode(&extras);
+    assert_eq!(bytes, [&b"\x02\x031:a"[..], &released].concat());
+    assert_eq!(codec::decode_first(&bytes), Ok((extras, bytes.len())));
+
+    let mut channel = Channel::new();
+    let mut send = |list| {
+        channel
+            .run::<Post<'_>>(post("ada", "hi", Some("key"), mentioning(list)))
+            .map(|it| it.seq)
+    };
+    assert_eq!(
+        [send("1:a"), send("1:a"), send("1:b")],
+        [Ok(1), Ok(1), Err(PostRejection::KeyReused)]
+    );
+    let details = *channel.message(1).details.unwrap();
+    let bytes = codec::encode(&details);
+    assert_eq!(bytes, [&b"\x02\x031:a"[..], &[0; 10]].concat());
+    assert_eq!(codec::decode(&bytes), Ok(details));
+}
+
+#[test]
+fn a_timeline_skips_replies_and_says_where_its_work_ended() {
+    let mut channel = Channel::new();
+    for seq in 1..=9 {
+        let extras = if [1, 2, 8].contains(&seq) {
+            plain()
+        } else {
+            in_thread(1)
+        };
+        channel.post("text", extras).unwrap();
+    }
+    let read = |from, order, limit, work| {
+        let [limit, work] = [limit, work].map(|items| PageLimit { items, ..ALL });
+        let (page, next) = channel
+            .history()
+            .timeline(from, order, limit, work)
+            .unwrap();
+        (page.iter().map(|it| it.seq).collect::<Vec<_>>(), next)
+    };
+    assert_eq!(
+        read(u64::MAX, Order::Descending, 9, 9),
+        (vec![8, 2, 1], None)
+    );
+    assert_eq!(
+        read(u64::MAX, Order::Descending, 2, 9),
+        (vec![8, 2], Some(2))
+    );
+    assert_eq!(read(7, Order::Descending, 2, 3), (vec![], Some(5)));
+    assert_eq!(read(2, Order::Ascending, 9, 9), (vec![2, 8], None));
+    assert_eq!(read(10, Order::Ascending, 9, 9), (vec![], None));
 }

@@ -144,14 +144,16 @@ impl Command<'_> {
 
     /// Returns the size of the message that the command adds or schedules.
     fn message_bytes(&self) -> Option<u64> {
-        let (username, body, data) = match (self.content(), self.keyed_post()) {
-            (Some(content), _) => (content.username, content.body, content.extras.data),
-            (None, Some((Post { username, body, .. }, _))) => {
-                (*username, *body, self.extras().data)
-            }
+        let (username, body, extras) = match (self.content(), self.keyed_post()) {
+            (Some(content), _) => (content.username, content.body, content.extras),
+            (None, Some((Post { username, body, .. }, _))) => (*username, *body, self.extras()),
             (None, None) => return None,
         };
-        let text_bytes = username.len() + body.len() + data.map_or(0, str::len);
+        let texts = [username, body]
+            .into_iter()
+            .chain(extras.data)
+            .chain(extras.mentions);
+        let text_bytes: usize = texts.map(str::len).sum();
         Some(text_bytes as u64 + MESSAGE_OVERHEAD_BYTES)
     }
 }

@@ -83,6 +83,31 @@ impl<'v> History<'v> {
         Ok(page)
     }
 
+    /// Like [`History::page`], but skips the replies in threads, and reads at most `work`. Also returns the last message
+    /// that it has read, unless the history ends there.
+    pub fn timeline(
+        &self,
+        from: u64,
+        order: Order,
+        mut limit: PageLimit,
+        mut work: PageLimit,
+    ) -> Result<(Vec<Message>, Option<u64>), MachineError> {
+        let (mut page, mut last) = (Vec::new(), None);
+        self.visit(from, order, limit.items, |message| {
+            last = Some(message.seq);
+            if message.thread().is_none() {
+                page.push(message.detached());
+                limit.take(message.text_bytes())?;
+            }
+            work.take(message.text_bytes())
+        })?;
+        let end = match order {
+            Order::Ascending => self.head.seq,
+            Order::Descending => self.head.oldest(),
+        };
+        Ok((page, last.filter(|seq| *seq != end)))
+    }
+
     /// Returns the replies in the thread of `root` from the seq `from` on, in that order, and whether more follow.
     pub fn replies(
         &self,

@@ -33,6 +33,8 @@
 //! | State | `1c` generation u64 BE, bucket u8 | the index of those blocks, see `window/index.rs` |
 //! | State | `1d` seq u64 BE, number u64 BE | a job's checkpoint (number 0), or an append to its draft, see `agenda/work.rs` |
 //! | State | `1e` slot u8 | the cursor of a subscription, see `cursors.rs` |
+//! | State | `1f` seq u64 BE | the users whom a message mentions, see `mentions.rs` |
+//! | State | `20` user hash (16 bytes), seq u64 BE | a mention of the user: only a version byte |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -74,15 +76,18 @@ const KEY_BLOCK_TAG: u8 = 0x1b;
 const KEY_BUCKET_TAG: u8 = 0x1c;
 const JOB_TEXT_TAG: u8 = 0x1d;
 const CURSOR_TAG: u8 = 0x1e;
+pub(super) const MENTIONS_TAG: u8 = 0x1f;
+const MENTIONED_TAG: u8 = 0x20;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
-pub(super) const MESSAGE_TAGS: [u8; 6] = [
+pub(super) const MESSAGE_TAGS: [u8; 7] = [
     TEXT_TAG,
     MESSAGE_TAG,
     USER_REACTIONS_TAG,
     REPLY_TAG,
     APPENDS_TAG,
     ORPHAN_EXPIRY_TAG,
+    MENTIONS_TAG,
 ];
 
 /// The hash of a username and an idempotency key.
@@ -227,6 +232,14 @@ pub(super) fn text(seq: u64, number: u32) -> Vec<u8> {
 
 pub(super) fn user_reactions(seq: u64, user: &str) -> Vec<u8> {
     numbered(USER_REACTIONS_TAG, seq, user.as_bytes())
+}
+
+pub(super) fn mentions(seq: u64) -> Vec<u8> {
+    of_message(MENTIONS_TAG, seq)
+}
+
+pub(super) fn mentioned(user: &[u8; 16], seq: u64) -> Vec<u8> {
+    [&[MENTIONED_TAG][..], user, &seq.to_be_bytes()].concat()
 }
 
 pub(super) fn reply(root: u64, seq: u64) -> Vec<u8> {

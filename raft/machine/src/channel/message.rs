@@ -2,10 +2,13 @@
 //!
 //! Nodes exchange these types, so their fields and variants are encoded by position.
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
 use super::values::StateSnapshot;
-use crate::{Pos, Text};
+use crate::{Pos, Text, codec};
 
 /// A committed message.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -26,8 +29,10 @@ pub struct Message {
 }
 
 /// The fields that most messages lack.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Details {
+    /// The result of [`join`](super::mentions::join). It exists only from feature level 11 on.
+    pub mentions: Option<Text>,
     /// A JSON object on one line.
     pub data: Option<Text>,
     /// The `seq` of the thread's root, if the message is a reply in a thread.
@@ -44,6 +49,39 @@ pub struct Details {
     /// The position of the last edit, append or deletion.
     pub text_updated: Option<Pos>,
 }
+
+impl Encode for Details {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        codec::encode_added(self.mentions.as_ref(), self.data.as_ref(), encoder)?;
+        (self.thread, self.replies, &self.reactions, self.edited_ms).encode(encoder)?;
+        (self.is_deleted, self.is_streaming, self.is_interrupted).encode(encoder)?;
+        (self.updated, self.text_updated).encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for Details {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (mentions, data) = codec::decode_added(decoder, Text::decode)?;
+        let (thread, replies, reactions, edited_ms) = Decode::decode(decoder)?;
+        let (is_deleted, is_streaming, is_interrupted) = Decode::decode(decoder)?;
+        let (updated, text_updated) = Decode::decode(decoder)?;
+        Ok(Details {
+            mentions,
+            data,
+            thread,
+            replies,
+            reactions,
+            edited_ms,
+            is_deleted,
+            is_streaming,
+            is_interrupted,
+            updated,
+            text_updated,
+        })
+    }
+}
+
+bincode::impl_borrow_decode!(Details);
 
 /// The size of a thread. Deleted replies count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -65,6 +103,12 @@ impl Message {
     #[must_use]
     pub fn data(&self) -> Option<&Text> {
         self.details.as_ref()?.data.as_ref()
+    }
+
+    /// See [`Details::mentions`].
+    #[must_use]
+    pub fn mentions(&self) -> Option<&str> {
+        self.details.as_ref()?.mentions.as_deref()
     }
 
     #[must_use]
@@ -94,6 +138,7 @@ impl Message {
         texts.extend(&mut copy.agent);
         if let Some(details) = &mut copy.details {
             texts.extend(&mut details.data);
+            texts.extend(&mut details.mentions);
         }
         for text in texts {
             *text = Text::from(text.as_str());
@@ -110,7 +155,8 @@ impl Message {
             .map(|reaction| reaction.key.len())
             .sum();
         let data = self.data().map_or(0, |data| data.as_bytes().len());
-        self.username.as_bytes().len() + self.body.as_bytes().len() + data + keys
+        let mentions = self.mentions().map_or(0, str::len);
+        self.username.as_bytes().len() + self.body.as_bytes().len() + data + keys + mentions
     }
 }
 

@@ -14,8 +14,8 @@ use std::ops::Bound;
 use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
-use super::keys;
 use super::message::{Message, Reaction, Replies};
+use super::{keys, mentions};
 use crate::{MachineError, Overlay, Pos, Text, View, codec};
 
 /// The maximum size of a body that is stored in the message row.
@@ -217,6 +217,12 @@ impl MessageRow {
         message.body = body.text;
         let details = message.details.get_or_insert_default();
         details.data = body.data;
+        if self.is_deleted {
+            details.mentions = None;
+        } else if self.body != BodyPlace::Log {
+            // Erasure removes the list from the log together with the replaced text.
+            details.mentions = mentions::of(view, message.seq)?;
+        }
         details.replies = self.replies;
         details.edited_ms = self.edited.map(|(_, edited_ms)| edited_ms);
         details.is_deleted = self.is_deleted;

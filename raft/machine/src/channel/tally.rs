@@ -87,7 +87,10 @@ impl Size {
             return Size::default();
         }
         let data = message.data().map_or(0, |data| data.as_bytes().len());
-        let texts = message.username.as_bytes().len() + message.body.as_bytes().len() + data;
+        let texts = message.username.as_bytes().len()
+            + message.body.as_bytes().len()
+            + data
+            + message.mentions().map_or(0, str::len);
         let reactions = message.reactions().iter().map(|reaction| {
             u64::from(reaction.count) * (reaction.key.len() as u64 + REACTION_OVERHEAD_BYTES)
         });

@@ -28,13 +28,13 @@ pub const RELATIONS_MAX: u32 = 100_000;
 pub const CHANGES_KEPT: u64 = 4_096;
 
 const VERSION: u8 = 1;
-/// Adds the number of a removal to a relation.
-const REMOVAL_VERSION: u8 = 2;
+/// Adds the number of a removal, and the member's preferences.
+const EXTENDED_VERSION: u8 = 2;
 
 /// Identifies a channel by the id of its server and its own id.
 pub type ChannelIds = ([u8; 16], [u8; 16]);
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Relation {
     /// A bit mask of the granted rights.
     pub rights: u8,
@@ -42,16 +42,27 @@ pub struct Relation {
     pub member: Option<Member>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Member {
     /// The user has read the messages up to this `seq`.
     pub read_seq: u64,
     /// The channel's head when the user left a direct conversation. A later message makes it visible again.
     pub left_at: Option<u64>,
+    pub preferences: Preferences,
 }
 
+/// A member's settings for the inbox. Only clients act on them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Preferences {
+    pub is_muted: bool,
+    pub is_marked_unread: bool,
+}
+
+/// Version 1 of a row: the rights, the ban, and a member's `read_seq` and `left_at`.
+type PlainRow = (u8, bool, Option<(u64, Option<u64>)>);
+
 /// The row of a relation.
-#[derive(Debug, Clone, Copy, Encode, Decode)]
+#[derive(Debug, Clone, Copy)]
 struct Stored {
     relation: Relation,
     /// The user's removal from the server that was unfinished when the relation was written.
@@ -89,7 +100,7 @@ impl Relation {
     pub fn changed(mut self, change: Change, visibility: Visibility) -> Relation {
         let joined = |head| Member {
             read_seq: head,
-            left_at: None,
+            ..Member::default()
         };
         match (change, visibility) {
             (Change::Ban(is_banned), _) => self.is_banned = is_banned,
@@ -101,12 +112,16 @@ impl Relation {
             (_, Visibility::Direct) if self.rights == 0 => {}
             (Change::Grant { .. }, Visibility::Direct) => {}
             (Change::Join { .. }, Visibility::Direct) => {
-                self.member = self.member.map(|member| joined(member.read_seq));
+                self.member = self.member.map(|member| Member {
+                    left_at: None,
+                    ..member
+                });
             }
             (Change::Leave { head }, Visibility::Direct) => {
                 self.member = self.member.map(|member| Member {
                     read_seq: member.read_seq.max(head),
                     left_at: Some(head),
+                    ..member
                 });
             }
             (Change::Grant { rights, head }, _) => {
@@ -138,6 +153,7 @@ impl Relation {
             is_banned: self.is_banned,
             member: former.map(|member| Member {
                 left_at: Some(u64::MAX),
+                preferences: Preferences::default(),
                 ..member
             }),
         }
@@ -169,20 +185,45 @@ impl Stored {
     }
 
     fn from_row(row: &[u8]) -> Result<Stored, MachineError> {
-        let stored = match row.first() {
-            Some(&REMOVAL_VERSION) => codec::decode_record(REMOVAL_VERSION, row),
-            _ => codec::decode_record(VERSION, row).map(|relation| Stored {
-                relation,
-                removal: None,
-            }),
+        let decoded = match row.first() {
+            Some(&EXTENDED_VERSION) => codec::decode_record(EXTENDED_VERSION, row),
+            _ => codec::decode_record(VERSION, row).map(|it| (it, None, Preferences::default())),
         };
-        stored.map_err(|_| MachineError::Row("relation"))
+        let ((rights, is_banned, member), removal, preferences): (PlainRow, _, _) =
+            decoded.map_err(|_| MachineError::Row("relation"))?;
+        let member = member.map(|(read_seq, left_at)| Member {
+            read_seq,
+            left_at,
+            preferences,
+        });
+        let relation = Relation {
+            rights,
+            is_banned,
+            member,
+        };
+        Ok(Stored { relation, removal })
     }
 
     fn write(&self, rows: &mut Overlay<'_>, key: Vec<u8>) {
-        match self.removal {
-            Some(_) => put(rows, key, REMOVAL_VERSION, self),
-            None => put(rows, key, VERSION, &self.relation),
+        let Relation {
+            rights,
+            is_banned,
+            member,
+        } = self.relation;
+        let plain: PlainRow = (
+            rights,
+            is_banned,
+            member.map(|it| (it.read_seq, it.left_at)),
+        );
+        let preferences = member.unwrap_or_default().preferences;
+        match self.removal.is_none() && preferences == Preferences::default() {
+            true => put(rows, key, VERSION, &plain),
+            false => put(
+                rows,
+                key,
+                EXTENDED_VERSION,
+                &(plain, self.removal, preferences),
+            ),
         }
     }
 

@@ -185,7 +185,14 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
         "deleted" => {
             set(message, "message", &"")?;
             set(message, "deleted", &true)?;
-            &["data", "reactions", "edited_at", "streaming", "interrupted"]
+            &[
+                "data",
+                "mentions",
+                "reactions",
+                "edited_at",
+                "streaming",
+                "interrupted",
+            ]
         }
         "appended" => {
             let text = get::<String>(message, "message")? + &get::<String>(change, "text")?;

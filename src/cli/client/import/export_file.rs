@@ -127,6 +127,8 @@ struct Message {
     reply_to: Option<String>,
     thread: Option<u64>,
     data: Option<Box<RawValue>>,
+    #[serde(default)]
+    mentions: Vec<String>,
     agent: Option<IgnoredAny>,
     edited_at: Option<IgnoredAny>,
     #[serde(default)]
@@ -351,6 +353,7 @@ impl Message {
             seq: Some(self.seq),
             thread: self.thread,
             data: self.data,
+            mentions: self.mentions,
             timestamp: timestamp.transpose()?,
             form,
             is_history: true,

@@ -30,6 +30,7 @@ pub struct Record {
     /// The index of the earlier record that `thread` names.
     pub root: Option<usize>,
     pub data: Option<Box<RawValue>>,
+    pub mentions: Vec<String>,
     /// Unix milliseconds, if the import keeps times.
     pub timestamp: Option<u64>,
     /// The readings of the time field, if there is one. They serve only to find the order.
@@ -83,6 +84,7 @@ impl Record {
             data: self.data.as_deref(),
             streaming: self.is_streamed(),
             timestamp: self.timestamp,
+            mentions: &self.mentions,
             ..Post::default()
         }
     }

@@ -3,6 +3,7 @@
 mod blocks;
 mod durability;
 mod external_ids;
+mod inbox;
 mod invites;
 mod members;
 mod reactions;

@@ -80,11 +80,12 @@ fn a_search_covers_the_channels_that_admit_the_caller_from_any_node_and_wakes_no
 }
 
 #[test]
-fn a_replica_that_missed_a_deletion_is_not_searched() {
+fn a_replica_that_missed_a_deletion_is_neither_searched_nor_previewed() {
     run(180, async {
         let it = sleepy_team(3).await;
         let (channel, ada) = (&it.channel, it.user(1, "ada"));
         let search = format!("{}/search?q=secret", it.server());
+        done(&ada, "PUT", &format!("{}/members/ada", channel.path())).await;
         write(&ada, channel, json!({ "message": "old secret" })).await;
         assert_eq!(
             field(&it.user(3, "ada"), &search, "message").await,
@@ -114,5 +115,7 @@ fn a_replica_that_missed_a_deletion_is_not_searched() {
             (found.len(), &found[0]["message"]),
             (1, &json!("new secret"))
         );
+        let inbox = ok(&ada, "GET", "/api/me/channels?order=recent", Value::Null).await;
+        assert_eq!(inbox[0]["last_message"]["message"], "new secret");
     });
 }

@@ -10,7 +10,7 @@ use super::{ChangeRejection, Changed, ChannelOp, Checked, State};
 use crate::channel::change_keys::{ChangeKey, Stored};
 use crate::channel::message::ChangeKind;
 use crate::channel::message_row::{Body, MessageRow};
-use crate::channel::{keys, window};
+use crate::channel::{keys, mentions, window};
 use crate::directory::CHANGES_LEVEL;
 use crate::{ApplyResult, MachineError, Operation, Text, View};
 
@@ -140,7 +140,7 @@ impl Edit<'_> {
     }
 }
 
-/// Removes a message's text, data and reactions. Deleting a deleted message succeeds.
+/// Removes a message's text, data, mentions and reactions. Deleting a deleted message succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Delete<'a> {
     pub seq: u64,
@@ -171,6 +171,7 @@ impl ChannelOp for Delete<'_> {
         if row.stream.is_some() {
             state.forget_appends(self.seq, 0)?;
         }
+        mentions::remove(state.rows, self.seq)?;
         row.set_body(state.rows, self.seq, Body::default());
         (row.is_deleted, row.edited, row.stream) = (true, None, None);
         state.agenda.streams.close(state.rows, self.seq);

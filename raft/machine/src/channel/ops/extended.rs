@@ -1,21 +1,26 @@
-//! Messages with more than text: data, a thread, a stream, an earlier timestamp, or a predecessor.
+//! Messages with more than text: data, mentions, a thread, a stream, an earlier timestamp, or a predecessor.
 //!
 //! A released operation cannot gain fields, so [`Extended`] wraps it. A message without extras uses the released
 //! operation, which every feature level supports.
 
 use accord_types::Order;
+use bincode::de::BorrowDecoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::change::or_reject;
 use super::{ChangeRejection, ChannelOp, Content, Deliver, Post, PostCall, Schedule, State};
 use crate::channel::message::Replies;
 use crate::channel::message_row::{MessageRow, Stream};
-use crate::channel::{threads, window};
+use crate::channel::{mentions, threads, window};
 use crate::directory::CHANGES_LEVEL;
-use crate::{ApplyResult, MachineError, Operation, ToCommand};
+use crate::{ApplyResult, MachineError, Operation, ToCommand, codec};
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, BorrowDecode)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Extras<'a> {
+    /// The result of [`mentions::join`]. The proposer must check for feature level 11, and must not schedule the message.
+    pub mentions: Option<&'a str>,
     /// A JSON object on one line.
     pub data: Option<&'a str>,
     /// The `seq` of the thread's root.
@@ -25,6 +30,36 @@ pub struct Extras<'a> {
     pub timestamp_ms: Option<u64>,
     /// Rejects the message unless the same user's post with this idempotency key is stored.
     pub follows: Option<&'a str>,
+}
+
+impl Encode for Extras<'_> {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        codec::encode_added(self.mentions.as_ref(), self.data.as_ref(), encoder)?;
+        (
+            self.thread,
+            self.is_streaming,
+            self.timestamp_ms,
+            self.follows,
+        )
+            .encode(encoder)
+    }
+}
+
+impl<'de: 'a, 'a, C> BorrowDecode<'de, C> for Extras<'a> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(
+        decoder: &mut D,
+    ) -> Result<Self, DecodeError> {
+        let (mentions, data) = codec::decode_added(decoder, <&str>::borrow_decode)?;
+        let (thread, is_streaming, timestamp_ms, follows) = BorrowDecode::borrow_decode(decoder)?;
+        Ok(Extras {
+            mentions,
+            data,
+            thread,
+            is_streaming,
+            timestamp_ms,
+            follows,
+        })
+    }
 }
 
 /// An operation that adds or schedules a message, with the message's extras.
@@ -64,7 +99,7 @@ where
 impl<O: ChannelOp> Extended<'_, O> {
     pub(super) fn clear_text_and_data(&mut self) {
         self.base.clear_text();
-        self.extras.data = None;
+        (self.extras.data, self.extras.mentions) = (None, None);
     }
 
     /// Returns the base operation's message with the extras.
@@ -193,6 +228,10 @@ impl State<'_, '_> {
         {
             self.head.extension.has_message_rows = true;
             threads::add_orphan(self.rows, root, seq);
+        }
+        if let Some(list) = extras.mentions {
+            self.head.extension.has_message_rows = true;
+            mentions::add(self.rows, seq, username, list);
         }
         if extras.is_streaming {
             let row = MessageRow {

@@ -143,12 +143,15 @@ impl Content<'_> {
     /// Builds the message. Its texts share the memory of `payload`.
     pub(super) fn to_message(self, payload: &Bytes, seq: u64, clock_ms: u64) -> Message {
         let Extras {
+            mentions,
             data,
             thread,
             is_streaming,
             ..
         } = self.extras;
-        let details = (data.is_some() || thread.is_some() || is_streaming).then(|| Details {
+        let has_details = mentions.is_some() || data.is_some() || thread.is_some() || is_streaming;
+        let details = has_details.then(|| Details {
+            mentions: mentions.map(|list| Text::within(payload, list)),
             data: data.map(|data| Text::within(payload, data)),
             thread,
             is_streaming,
@@ -321,6 +324,7 @@ mod tests {
         check(Command::Cancel(Cancel { job: id }), &[&[9], &id]);
 
         let extras = Extras {
+            mentions: None,
             data: Some("{}"),
             thread: Some(2),
             is_streaming: true,

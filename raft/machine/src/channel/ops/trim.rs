@@ -10,7 +10,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{ChannelOp, Checked, State};
 use crate::channel::message::ChangeKind;
-use crate::channel::{keys, threads};
+use crate::channel::{keys, mentions, threads};
 use crate::directory::CHANGES_LEVEL;
 use crate::{ApplyResult, MachineError, NoRejection, Operation, View, codec};
 
@@ -21,7 +21,7 @@ const CHECKED_TRIM_VERSION: u8 = 1;
 const SWEEP_ROWS_MAX: usize = 4_096;
 /// The size of the rows of one kind after which a trim stops reading, because it delays the channel's posts.
 const SWEEP_BYTES_MAX: usize = 4 << 20;
-/// The number of rows that a trim holds in memory at a time. A text row can have 1 MiB.
+/// The number of rows that a trim holds in memory at a time. A text row can have 1 MiB, and a list of mentions 50 KiB.
 const PAGE_ROWS: usize = 256;
 const TEXT_PAGE_ROWS: usize = 16;
 
@@ -128,7 +128,10 @@ impl State<'_, '_> {
                 if keeps_threads {
                     threads::update_orphans(self.rows, &key, oldest);
                 }
-                self.rows.delete(Table::State, key);
+                match keys::parse_seq(&key) {
+                    Some(seq) if key[0] == keys::MENTIONS_TAG => mentions::remove(self.rows, seq)?,
+                    _ => self.rows.delete(Table::State, key),
+                }
             }
         }
         self.head.extension.swept = first_left - 1;
@@ -144,7 +147,7 @@ impl State<'_, '_> {
         found: &mut Vec<Vec<u8>>,
     ) -> Result<Option<u64>, MachineError> {
         let page_rows = match tag {
-            keys::TEXT_TAG => TEXT_PAGE_ROWS,
+            keys::TEXT_TAG | keys::MENTIONS_TAG => TEXT_PAGE_ROWS,
             _ => PAGE_ROWS,
         };
         let end = keys::of_message(tag, seqs.end);
@@ -156,6 +159,12 @@ impl State<'_, '_> {
                 .rows
                 .scan(Table::State, from, to, Order::Ascending, page_rows)?;
             rows += page.len();
+            if tag == keys::MENTIONS_TAG {
+                rows += page
+                    .iter()
+                    .map(|(_, row)| mentions::index_rows(row))
+                    .sum::<usize>();
+            }
             bytes += page.iter().map(|(_, value)| value.len()).sum::<usize>();
             let last = page.get(page_rows - 1).map(|(key, _)| key.clone());
             found.extend(page.into_iter().map(|(key, _)| key));

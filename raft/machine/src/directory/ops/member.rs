@@ -1,4 +1,4 @@
-//! Creates channels with members, and changes memberships and read marks.
+//! Creates channels with members, and changes memberships, read marks and preferences.
 
 use bincode::{BorrowDecode, Decode, Encode};
 
@@ -6,8 +6,8 @@ use super::{CreateChannel, CreateChannelRejection, DirectoryOp, State};
 use crate::directory::members::{self, Change, ChannelIds, Member, Relation};
 use crate::directory::rules::{self, RuleRejection};
 use crate::directory::visibility::{self, Visibility};
-use crate::directory::{Avoided, Channel, MEMBERS_LEVEL, USERNAME_BYTES_MAX};
-use crate::{ApplyResult, MachineError, Operation, View};
+use crate::directory::{Avoided, Channel, MEMBERS_LEVEL, PEOPLE_LEVEL, USERNAME_BYTES_MAX};
+use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
 
 /// The maximum number of members that a creation adds, besides the creator. It bounds the size of the command.
 pub const FIRST_MEMBERS_MAX: usize = 200;
@@ -69,10 +69,7 @@ impl DirectoryOp for CreateWithMembers<'_> {
         for (user, rights) in &self.members {
             let add = |old: Relation| Relation {
                 rights: old.rights | of_members | rights,
-                member: Some(Member {
-                    read_seq: 0,
-                    left_at: None,
-                }),
+                member: Some(Member::default()),
                 ..old
             };
             members::update(state.rows, user, (channel.server, channel.id), add)?
@@ -108,5 +105,41 @@ impl DirectoryOp for ChangeMember<'_> {
         };
         let change = |old: Relation| old.changed(self.change, found.visibility);
         members::update(state.rows, self.user, self.channel, change)
+    }
+}
+
+/// Sets a member's preferences. `None` keeps one. It changes nothing for a user who is not a member.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct SetPreferences<'a> {
+    pub user: &'a str,
+    pub channel: ChannelIds,
+    pub is_muted: Option<bool>,
+    pub is_marked_unread: Option<bool>,
+}
+
+impl Operation for SetPreferences<'_> {
+    const LEVEL: u32 = PEOPLE_LEVEL;
+    type Output = ();
+    type Rejection = NoRejection;
+}
+
+impl DirectoryOp for SetPreferences<'_> {
+    fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
+        Ok(self.user.len() <= USERNAME_BYTES_MAX)
+    }
+
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        let found = members::relation(state.rows, self.user, self.channel)?;
+        if let Some(mut relation) = found.filter(|it| !it.is_former())
+            && let Some(Member {
+                preferences: it, ..
+            }) = &mut relation.member
+        {
+            it.is_muted = self.is_muted.unwrap_or(it.is_muted);
+            it.is_marked_unread = self.is_marked_unread.unwrap_or(it.is_marked_unread);
+            members::update(state.rows, self.user, self.channel, |_| relation)?
+                .map_err(|_| MachineError::Row("relation count"))?;
+        }
+        Ok(Ok(()))
     }
 }

@@ -87,6 +87,7 @@ commands! {
         CreateAdmitting(CreateAdmitting<'a>),
         AdmitMember(AdmitMember<'a>),
         UpdateWithMembersOnly(UpdateWithMembersOnly<'a>),
+        SetPreferences(SetPreferences<'a>),
     }
 }
 

@@ -1,0 +1,44 @@
+//! The short form of a channel's last message, for an inbox.
+
+use bincode::{Decode, Encode};
+
+use super::history::History;
+use super::message::Message;
+use crate::MachineError;
+
+/// The size to which a preview's text is cut, and above which it has no data.
+pub const PREVIEW_BYTES_MAX: usize = 1_024;
+
+/// A message without its reactions and mentions.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct LastMessage {
+    pub message: Message,
+    /// Whether text or data is missing.
+    pub is_shortened: bool,
+}
+
+impl History<'_> {
+    /// Returns `None` if no message is retained.
+    ///
+    /// # Errors
+    /// If the rows or the log cannot be read.
+    pub fn last_message(&self) -> Result<Option<LastMessage>, MachineError> {
+        let Some(mut message) = self.message(self.head.seq)? else {
+            return Ok(None);
+        };
+        let body = message.body.as_str();
+        let mut ends = (0..=body.len().min(PREVIEW_BYTES_MAX)).rev();
+        let start = ends.find_map(|end| body.get(..end)).unwrap_or_default();
+        let mut is_shortened = start.len() < body.len();
+        message.body = start.into();
+        if let Some(details) = &mut message.details {
+            (details.reactions, details.mentions) = (Vec::new(), None);
+            is_shortened |= (details.data.take_if(|it| it.len() > PREVIEW_BYTES_MAX)).is_some();
+        }
+        let message = message.detached();
+        Ok(Some(LastMessage {
+            message,
+            is_shortened,
+        }))
+    }
+}
