@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::cursors::Cursor;
 use super::*;
-use crate::directory::subscriptions::{EventTypes, Selection, Subscription};
+use crate::directory::subscriptions::{AcknowledgeRejection, EventTypes, Selection, Subscription};
 use crate::testing::{Replicas, encode_part};
 use crate::{Kind, OpResult, Pos, Response, SessionId, codec};
 
