@@ -13,7 +13,7 @@ use crate::support::SOON;
 #[test]
 fn no_route_of_a_server_for_members_only_answers_an_outsider_or_a_former_member() {
     run(180, async {
-        let settings = "anonymous = 'write'\nauthenticated = 'write'\nwriters_create = true\n";
+        let settings = "anonymous = 'write'\nanonymous_manage = false\nauthenticated = 'write'\nwriters_create = true\n";
         let it = Guarded::start(1, &format!("{settings}{NO_RATES}")).await;
         it.admit_only(&["ada", "former"]).await;
         let (id, ada, former) = (&it.channel.server, it.user(1, "ada"), it.user(1, "former"));

@@ -37,7 +37,10 @@ fn a_manager_finds_and_removes_the_reaction_of_a_banned_user() {
             Value::Null,
         )
         .await;
-        assert_eq!(message["reactions"], json!([{ "key": "up", "count": 2 }]));
+        assert_eq!(
+            message["reactions"],
+            json!([{ "key": "up", "count": 2, "me": false }])
+        );
         let replay = format!(
             "{}/events?changes=true&follow=false&after=1.4",
             channel.path()
