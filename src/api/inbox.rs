@@ -31,6 +31,7 @@ use crate::parse::parse_id;
 use crate::parse::query::Query;
 use crate::protocol::path::ChannelId;
 use crate::protocol::problem::Problem;
+use crate::protocol::problem::Subject;
 
 /// The default page size. Each item costs a read of its last message.
 const LIMIT_DEFAULT: usize = 100;
@@ -48,7 +49,9 @@ pub(super) async fn list(app: &App, caller: Caller, query: &Query) -> Result<Res
         consistency,
         &mut memory,
     );
-    let (items, next) = page.await.map_err(server_members::read_failed)?;
+    let (items, next) = page
+        .await
+        .map_err(|error| Problem::of_read(error, Subject::Server))?;
     let mut out = vec![b'['];
     for item in &items {
         if out.len() > 1 {
