@@ -76,10 +76,18 @@ impl FromRequestParts<Arc<App>> for Unreaction {
                 && !may_act(app, caller, scope)
         });
         let is_moderation = other.is_some();
-        Ok(Unreaction(
-            Target::read(parts, app, other).await?,
-            is_moderation,
-        ))
+        let lacks_both = caller.acting_as.is_some()
+            && !caller.manages(&app.access, scope)
+            && !caller.may_impersonate(&app.access, scope);
+        let target = Target::read(parts, app, other).await.map_err(|problem| {
+            match lacks_both && problem.status() == StatusCode::FORBIDDEN {
+                true => {
+                    problem.and("The right \"manage\" suffices to remove another user's reaction.")
+                }
+                false => problem,
+            }
+        });
+        Ok(Unreaction(target?, is_moderation))
     }
 }
 

@@ -15,8 +15,8 @@ use serde::Deserialize;
 use serde::Serialize;
 use uuid::Uuid;
 
+use super::extract::EmptyOrJson;
 use super::extract::Json;
-use super::extract::OptionalJson;
 use super::json_of;
 use super::members::NewMember;
 use crate::access::Caller;
@@ -71,7 +71,7 @@ pub async fn add(
     State(app): State<Arc<App>>,
     ServerId(server): ServerId,
     User(user): User,
-    OptionalJson(NewMember { allow }): OptionalJson<NewMember>,
+    EmptyOrJson(NewMember { allow }): EmptyOrJson<NewMember>,
 ) -> Result<StatusCode, Problem> {
     let allow = allow.map(Rights::from_iter);
     ops::server_members::add(&app, server.into_bytes(), &user, allow).await?;
@@ -108,7 +108,7 @@ pub async fn create_invite(
     State(app): State<Arc<App>>,
     Extension(caller): Extension<Caller>,
     ServerId(server): ServerId,
-    OptionalJson(limits): OptionalJson<Limits>,
+    EmptyOrJson(limits): EmptyOrJson<Limits>,
 ) -> Result<Response, Problem> {
     let (invite, code) = ops::invites::create(&app, &caller, server.into_bytes(), limits).await?;
     let view = view(&invite, Some(&code));

@@ -67,6 +67,7 @@ fn a_refusal_names_its_cause() {
         for limits in [
             json!({ "expires_at": now() + 60 }),
             json!({ "uses_max": 0 }),
+            json!([null, 1]),
             json!({ "max_uses": -1 }),
         ] {
             assert_problem(&send(&it.admin, "POST", &invites, limits).await, 400);
