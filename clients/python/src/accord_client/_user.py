@@ -36,9 +36,11 @@ class User:
         except TimeoutError:
             raise UnavailableError("no node gave the user's name in time") from None
 
-    async def channels(self, username: str | None = None) -> list[Membership]:
+    async def channels(
+        self, username: str | None = None, limit: int | None = None
+    ) -> list[Membership]:
         with needs_members():
-            items = await self._http.get_all_pages(self.path(_MY_CHANNELS, username))
+            items = await self._http.get_all_pages(self.path(_MY_CHANNELS, username), limit)
         return [Membership.from_json(item) for item in items]
 
     async def check_supported(self) -> None:

@@ -107,6 +107,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(agenda::cancel::CancelJobs, agenda::cancel::serve)
         .task(subscriptions::take::TakeBatches, subscriptions::take::serve)
         .inline(subscriptions::take::ReturnBatches, subscriptions::take::serve_return)
+        .inline(subscriptions::take::IsLeased, subscriptions::take::serve_is_leased)
         .task(subscriptions::lag::ReadLag, subscriptions::lag::serve)
         .task(search::SearchChannels, search::serve)
         .task(heads::ReadActivity, heads::serve_activity)
