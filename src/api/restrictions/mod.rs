@@ -89,7 +89,7 @@ struct Write {
 impl Inputs {
     pub fn new(path: &str, takes: &'static [Takes]) -> Inputs {
         let target = match path.rsplit('/').next() {
-            Some("{server}" | "{channel}") => Target::Object,
+            Some("{server}" | "{channel}") if path.contains("{server}") => Target::Object,
             Some("channels") => Target::NewChannel,
             Some("direct") => Target::Direct,
             Some("{user}") if path.contains("/bans/") => Target::Ban,

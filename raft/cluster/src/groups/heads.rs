@@ -85,7 +85,7 @@ impl Request for ReadHeads {
 pub(crate) struct ReadActivity;
 
 impl Request for ReadActivity {
-    const KIND: u8 = 58;
+    const KIND: u8 = 59;
     const LEVEL: u32 = PEOPLE_LEVEL;
     type Body = Bincode<Vec<u64>, BODY_BYTES_MAX>;
     type Response = Bincode<BTreeMap<u64, Activity>, BODY_BYTES_MAX>;

@@ -44,7 +44,7 @@ pub type Previews = BTreeMap<u64, Preview>;
 pub(crate) struct ReadPreviews;
 
 impl Request for ReadPreviews {
-    const KIND: u8 = 59;
+    const KIND: u8 = 60;
     const LEVEL: u32 = PEOPLE_LEVEL;
     type Body = Bincode<Selection, BYTES_MAX>;
     type Response = Bincode<Previews, BYTES_MAX>;

@@ -46,7 +46,7 @@ const REQUEST_BYTES_MAX: usize = 2 << 20;
 pub(crate) struct SearchChannels;
 
 impl Request for SearchChannels {
-    const KIND: u8 = 57;
+    const KIND: u8 = 58;
     const LEVEL: u32 = PEOPLE_LEVEL;
     type Body = Bincode<Scan, REQUEST_BYTES_MAX>;
     type Response = ReadResult<Matches>;

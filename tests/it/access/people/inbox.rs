@@ -1,5 +1,6 @@
 //! The inbox, mentions, preferences, and the timeline without replies.
 
+use accord_jepsen::Socket;
 use futures_util::future::join_all;
 
 use super::*;
@@ -9,6 +10,15 @@ use crate::client_commands::{accord, finish, stdout};
 use crate::hibernation::{asleep, wakes_of};
 
 const INBOX: &str = "/api/me/channels?order=recent";
+
+async fn next_of(socket: &mut Socket, kind: &str) -> Value {
+    loop {
+        let frame = next_frame(socket).await;
+        if frame["type"] == kind {
+            return frame;
+        }
+    }
+}
 
 async fn first(api: &Api) -> Value {
     ok(api, "GET", INBOX, Value::Null).await[0].take()
@@ -98,7 +108,10 @@ fn a_mention_counts_until_it_is_read_deleted_or_blocked_and_an_export_keeps_it()
         let mut socket = it.socket(&bea).await;
         let frame = json!({ "type": "send", "nonce": "n", "message": "there", "thread": 1, "mentions": ["ada"] });
         socket.send_json(&frame).await.unwrap();
-        assert_eq!(next_frame(&mut socket).await["mentions"], json!(["ada"]));
+        assert_eq!(
+            next_of(&mut socket, "ack").await["mentions"],
+            json!(["ada"])
+        );
         let transaction = json!({ "set": { "a": 1 }, "message": post });
         ok(
             &bea,
@@ -201,10 +214,7 @@ fn preferences_reach_other_devices_move_no_mark_and_end_with_the_membership() {
         ] {
             assert_eq!(patch(&channel.channel, change).await.status, 204);
             assert_eq!(shown().await, expected);
-            let mut frame = next_frame(&mut socket).await;
-            while frame["type"] != "channel_added" {
-                frame = next_frame(&mut socket).await;
-            }
+            let frame = next_of(&mut socket, "channel_added").await;
             assert_eq!(
                 json!([frame["muted"] == true, frame["marked_unread"] == true, 1]),
                 expected
@@ -237,9 +247,8 @@ fn a_timeline_fills_its_page_across_thousands_of_replies() {
             for _ in 0..100 {
                 socket.send_json(&reply).await.unwrap();
             }
-            let mut acks = 0;
-            while acks < 100 {
-                acks += usize::from(next_frame(&mut socket).await["type"] == "ack");
+            for _ in 0..100 {
+                next_of(&mut socket, "ack").await;
             }
         }
         write(&ada, channel, json!({ "message": "three" })).await;
