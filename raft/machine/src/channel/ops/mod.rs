@@ -367,7 +367,7 @@ mod tests {
             username: "a",
             reaction: "r",
         };
-        check(Command::RemoveReaction(removal), &[b"\x23\x07\x01a\x01r"]);
+        check(Command::RemoveReaction(removal), &[b"\x24\x07\x01a\x01r"]);
         check(Command::React(react), &[b"\x11\x07\x01a\x01r\x01\x01\x01k"]);
         let append = Append {
             seq,

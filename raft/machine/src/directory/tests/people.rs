@@ -132,7 +132,7 @@ fn own_rows(directory: &Directory) -> Vec<crate::Row> {
 fn golden_commands_and_rows() {
     // The position of the first of these commands.
     let first = codec::encode(&ADD)[0];
-    assert_eq!(first, 24);
+    assert_eq!(first, 27);
     let check = |command: Command<'_>, offset: u8, expected: &[&[u8]]| {
         let expected = [&[first + offset][..], &expected.concat()].concat();
         assert_eq!(codec::encode(&command), expected);
