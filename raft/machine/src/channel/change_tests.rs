@@ -1024,8 +1024,9 @@ fn mentions_survive_an_edit_and_its_erasure_and_end_with_their_message() {
     );
     let mut erased = post("ada", "hello", None, mentioning(&list));
     erased.clear_text();
-    let mut message = erased.content().unwrap().to_message(&Bytes::new(), 2, 0);
-    assert_eq!(message.mentions(), None);
+    assert_eq!(erased.content().unwrap().extras.mentions, None);
+    let mut message = channel.message(2);
+    message.details = None;
     let rows = channel.replicas.rows();
     let row = message_row::MessageRow::find(rows, 2).unwrap().unwrap();
     row.update(rows, &mut message).unwrap();
