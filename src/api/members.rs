@@ -32,6 +32,7 @@ use crate::ops::members;
 use crate::ops::members::Members;
 use crate::parse::parse_id;
 use crate::parse::query::Query;
+use crate::parse::query::QueryError;
 use crate::protocol::path::ChannelIds;
 use crate::protocol::path::User;
 use crate::protocol::problem::Problem;
@@ -44,7 +45,7 @@ pub struct Mark {
 
 #[derive(Debug, Default, Deserialize)]
 pub struct NewMember {
-    allow: Option<Vec<Right>>,
+    pub(super) allow: Option<Vec<Right>>,
 }
 
 pub async fn list(
@@ -103,6 +104,14 @@ pub async fn my_channels(
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let query = Query::parse(query.as_deref())?;
+    match query.text("order")? {
+        None => {}
+        Some("recent") => return Box::pin(super::inbox::list(&app, caller, &query)).await,
+        Some(_) => {
+            let (name, expected) = ("order", "recent".to_owned());
+            return Err(QueryError::Invalid { name, expected }.into());
+        }
+    }
     let (consistency, limit) = (query.consistency()?, query.number("limit", 1..=ITEMS_MAX)?);
     let after = query.text("cursor")?.map(parse_cursor).transpose()?;
     let user = members::acting_user(&app, &caller, Scope::All).await?;
@@ -142,9 +151,5 @@ fn parse_cursor(cursor: &str) -> Result<Ids, Problem> {
         .split_once('.')
         .and_then(|(server, channel)| parse_id(server).zip(parse_id(channel)));
     ids.map(|(server, channel)| (server.into_bytes(), channel.into_bytes()))
-        .ok_or_else(|| {
-            Problem::bad_request(
-                "The parameter \"cursor\" must come from the Link header of a page.",
-            )
-        })
+        .ok_or_else(paging::bad_cursor)
 }

@@ -5,6 +5,7 @@
 
 pub mod agents;
 pub mod backups;
+pub mod blocks;
 pub mod changes;
 pub mod channels;
 pub mod cluster;
@@ -12,6 +13,7 @@ mod conditions;
 pub mod events;
 pub mod extract;
 pub mod health;
+pub mod inbox;
 pub mod jobs;
 pub mod members;
 pub mod membership;
@@ -27,10 +29,13 @@ pub mod restrictions;
 pub mod rules;
 pub mod scheduled;
 pub mod scrub;
+pub mod search;
+pub mod server_members;
 pub mod servers;
 pub mod shares;
 pub mod state;
 pub mod subscriptions;
+mod user_list;
 pub mod web;
 pub mod work;
 

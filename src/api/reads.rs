@@ -1,4 +1,4 @@
-//! The routes that read one message, a thread, or the results of a search.
+//! The routes that read one message, its reactions, a thread, or the results of a search.
 
 use std::hash::BuildHasher as _;
 use std::hash::BuildHasherDefault;
@@ -13,9 +13,13 @@ use accord_raft::ReadMemory;
 use accord_raft::Share;
 use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
+use accord_raft::machine::channel::ChangeKind;
+use accord_raft::machine::directory::USERNAME_BYTES_MAX;
+use accord_raft::names::ReactionKey;
 use axum::extract::FromRequestParts;
 use axum::extract::State;
 use axum::http::HeaderValue;
+use axum::http::Uri;
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -25,7 +29,10 @@ use percent_encoding::utf8_percent_encode;
 use super::add_position;
 use super::json;
 use super::link_next;
+use super::paging;
 use super::shares;
+use super::user_list::UserPage;
+use super::user_list::UserView;
 use crate::access::Caller;
 use crate::delivery::encode;
 use crate::delivery::encode::MessageView;
@@ -35,6 +42,7 @@ use crate::parse::query::Query;
 use crate::parse::query::QueryError;
 use crate::protocol::era;
 use crate::protocol::path::ChannelIds;
+use crate::protocol::path::Reaction;
 use crate::protocol::path::Seq;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
@@ -99,6 +107,22 @@ pub(super) fn limit(query: &Query) -> Result<usize, QueryError> {
         .unwrap_or(LIMIT_DEFAULT))
 }
 
+/// Returns the parameter `q` of a search.
+pub(super) fn words(query: &Query) -> Result<String, QueryError> {
+    let words = query.required("q")?;
+    if (1..=SEARCH_WORDS_MAX).contains(&words.split_whitespace().count())
+        && words.chars().count() <= SEARCH_CHARS_MAX
+    {
+        return Ok(words.to_owned());
+    }
+    Err(QueryError::Invalid {
+        name: "q",
+        expected: format!(
+            "1 to {SEARCH_WORDS_MAX} words with at most {SEARCH_CHARS_MAX} characters in all"
+        ),
+    })
+}
+
 impl Reading {
     /// Answers a query. The caller passes the memory on to its response with [`shares::keep`].
     pub(super) async fn run(
@@ -147,7 +171,7 @@ impl Reading {
         if self.consistency == Consistency::Stale {
             cursor += "&consistency=stale";
         }
-        for name in ["era", "changes", "username", "q"] {
+        for name in ["era", "changes", "replies", "username", "q"] {
             if let Ok(Some(value)) = self.query.text(name) {
                 // The era was checked to equal the channel's, so it needs no percent-encoding.
                 cursor += &match name {
@@ -215,20 +239,39 @@ pub async fn replies(
     }))
 }
 
-pub async fn search(State(app): State<Arc<App>>, reading: Reading) -> Result<Response, Problem> {
-    let words = reading.query.required("q")?.to_owned();
-    if !(1..=SEARCH_WORDS_MAX).contains(&words.split_whitespace().count())
-        || words.chars().count() > SEARCH_CHARS_MAX
-    {
-        let expected = format!(
-            "1 to {SEARCH_WORDS_MAX} words with at most {SEARCH_CHARS_MAX} characters in all"
-        );
-        return Err(QueryError::Invalid {
-            name: "q",
-            expected,
-        }
-        .into());
+/// Lists the users who have reacted to a message with one key.
+pub async fn reactions(
+    State(app): State<Arc<App>>,
+    Seq(seq): Seq,
+    Reaction(key): Reaction,
+    uri: Uri,
+    reading: Reading,
+) -> Result<Response, Problem> {
+    let page = UserPage::parse(&reading.query, &uri)?;
+    if page.after.len() > USERNAME_BYTES_MAX {
+        return Err(paging::bad_cursor());
     }
+    let query = accord_raft::Query::Reactions {
+        seq,
+        key: ReactionKey::parse(&key)?.as_str().to_owned(),
+        after: page.after.to_owned(),
+        limit: page.wanted(),
+    };
+    ops::server_members::require_level(&app).await?;
+    let (found, memory) = reading.run(&app, query).await?;
+    ops::read::check_retained(&found.extent, seq)?;
+    let names = found.changes.iter().filter_map(|it| match &it.kind {
+        ChangeKind::Reaction { username, .. } => Some(&**username),
+        _ => None,
+    });
+    let names: Vec<&str> = names.collect();
+    let mut response = page.respond(&app, &names, |_| Ok(Some(UserView::default())))?;
+    shares::keep(&mut response, memory);
+    Ok(response)
+}
+
+pub async fn search(State(app): State<Arc<App>>, reading: Reading) -> Result<Response, Problem> {
+    let words = words(&reading.query)?;
     let (before, limit) = (
         reading.query.seq("before")?.unwrap_or(u64::MAX),
         limit(&reading.query)?,

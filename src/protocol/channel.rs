@@ -18,6 +18,11 @@ pub struct MembershipView {
     pub head: u64,
     pub read_seq: u64,
     pub unread: u64,
+    /// Only an inbox shows these two when they are false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub muted: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub marked_unread: Option<bool>,
     #[serde(flatten)]
     pub direct: Option<DirectUsers>,
 }
@@ -26,7 +31,7 @@ pub struct MembershipView {
 #[derive(Debug, Serialize)]
 pub struct DirectUsers {
     direct: bool,
-    users: Vec<String>,
+    pub users: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     agent: Option<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]

@@ -17,6 +17,7 @@ mod input;
 mod message;
 mod nodes;
 mod output;
+mod people;
 mod progress;
 mod quota;
 mod search;
@@ -52,6 +53,16 @@ pub enum Command {
     Servers(Arguments<directory::ServersOptions>),
     /// List the channels of a server, or create or delete one.
     Channels(Arguments<directory::ChannelsOptions>),
+    /// List the members of a server, or add or remove one.
+    Members(Arguments<people::MembersOptions>),
+    /// List the invitations to a server, or create or delete one.
+    Invites(Arguments<people::InvitesOptions>),
+    /// Join a server with an invitation.
+    Join(Arguments<people::JoinOptions>),
+    /// List the users whom you block, or block or unblock one.
+    Blocks(Arguments<people::BlocksOptions>),
+    /// List your channels with their unread counts and last messages, most recent first.
+    Inbox(Arguments<people::InboxOptions>),
     /// Show or change the name, topic, data and retention of a server or a channel.
     Settings(Arguments<settings::Options>),
     /// Show a server's usage and quota, or change the quota.
@@ -77,6 +88,8 @@ pub enum Command {
     Thread(Arguments<search::ThreadOptions>),
     /// Print the messages of a channel that contain all given words, newest first.
     Search(Arguments<search::Options>),
+    /// Search all channels of a server that you may read, newest first.
+    Find(Arguments<search::FindOptions>),
     /// Write a channel or a whole server as JSON Lines, from a cluster or from a backup.
     ///
     /// `accord import` reads the output.
@@ -117,6 +130,11 @@ pub fn run(command: Command) -> ExitCode {
         Command::Restore(options) => backup::restore::run(&options),
         Command::Servers(arguments) => arguments.execute(directory::servers),
         Command::Channels(arguments) => arguments.execute(directory::channels),
+        Command::Members(arguments) => arguments.execute(people::members),
+        Command::Invites(arguments) => arguments.execute(people::invites),
+        Command::Join(arguments) => arguments.execute(people::join),
+        Command::Blocks(arguments) => arguments.execute(people::blocks),
+        Command::Inbox(arguments) => arguments.execute(people::inbox),
         Command::Settings(arguments) => arguments.execute(settings::run),
         Command::Quota(arguments) => arguments.execute(quota::run),
         Command::Subscriptions(command) => subscriptions::run(command),
@@ -128,6 +146,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::State(arguments) => arguments.execute(state::run),
         Command::Thread(arguments) => arguments.execute(search::thread),
         Command::Search(arguments) => arguments.execute(search::run),
+        Command::Find(arguments) => arguments.execute(search::find),
         Command::Export(arguments) => export::run(*arguments),
         Command::Import(arguments) => arguments.execute(import::run),
     };

@@ -182,6 +182,7 @@ pub struct Draft {
 /// The owned form of [`Extras`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DraftExtras {
+    pub mentions: Option<String>,
     pub data: Option<String>,
     pub thread: Option<u64>,
     pub is_streaming: bool,
@@ -192,6 +193,7 @@ pub struct DraftExtras {
 impl DraftExtras {
     pub(crate) fn borrowed(&self) -> Extras<'_> {
         Extras {
+            mentions: self.mentions.as_deref(),
             data: self.data.as_deref(),
             thread: self.thread,
             is_streaming: self.is_streaming,
@@ -295,6 +297,18 @@ pub enum CreateRejection {
     NoSuchServer,
     /// One of the first members is in too many channels.
     TooManyChannels,
+    /// The server is for members only, and one of the first members is not its member.
+    NotAMember,
+    /// One of the first members has blocked the creator.
+    Blocked,
+}
+
+/// The parts of a channel's creation that need feature level 11. See [`accord_machine::directory::CreateAdmitting`].
+#[derive(Clone, Debug)]
+pub struct Admitting<'a> {
+    pub admission: Option<accord_machine::directory::Admission<'a>>,
+    pub external_id: Option<&'a str>,
+    pub former_users: Vec<&'a str>,
 }
 
 /// The parts of a channel's creation that need feature level 8.

@@ -18,10 +18,13 @@ mod open;
 pub(crate) mod openings;
 mod position_rounds;
 pub(crate) mod positions;
+pub(crate) mod previews;
 pub(crate) mod readmission;
 pub(crate) mod recovery;
 pub(crate) mod registry;
+pub(crate) mod search;
 pub(crate) mod serve;
+mod sources;
 pub(crate) mod timers;
 pub(crate) mod unopened_head;
 

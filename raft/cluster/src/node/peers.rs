@@ -37,7 +37,9 @@ use crate::groups::feed;
 use crate::groups::group;
 use crate::groups::heads;
 use crate::groups::offers;
+use crate::groups::previews;
 use crate::groups::recovery::survivors;
+use crate::groups::search;
 use crate::groups::serve;
 use crate::rpc;
 use crate::rpc::Request;
@@ -107,6 +109,9 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .inline(subscriptions::take::ReturnBatches, subscriptions::take::serve_return)
         .inline(subscriptions::take::IsLeased, subscriptions::take::serve_is_leased)
         .task(subscriptions::lag::ReadLag, subscriptions::lag::serve)
+        .task(search::SearchChannels, search::serve)
+        .task(heads::ReadActivity, heads::serve_activity)
+        .task(previews::ReadPreviews, previews::serve)
 }
 
 /// The service that the transport calls for requests and link events.

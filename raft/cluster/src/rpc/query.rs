@@ -99,6 +99,8 @@ impl QueryRequest {
             Query::Replies { .. }
             | Query::RepliesBefore { .. }
             | Query::Search { .. }
+            | Query::Reactions { .. }
+            | Query::Timeline { .. }
             | Query::State { .. }
             | Query::ReplayAfterSnapshot { .. } => return Err(ReadError::NoLeader),
         };

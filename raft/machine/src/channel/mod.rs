@@ -28,11 +28,15 @@ mod history;
 mod index;
 mod keys;
 mod logical_hash;
+pub mod mentions;
+mod merged_search;
 mod message;
 mod message_row;
 mod ops;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+mod preview;
+mod reactors;
 mod replay;
 mod restore;
 mod rewrites;
@@ -44,6 +48,7 @@ mod tests;
 mod threads;
 mod values;
 mod window;
+mod words;
 #[cfg(test)]
 mod work_tests;
 
@@ -78,8 +83,10 @@ pub use keys::index as index_key;
 #[cfg(feature = "planted-bugs")]
 pub use keys::{is_idempotency_row, is_message_row};
 pub use logical_hash::LogicalHash;
+pub use merged_search::{MATCH_BYTES_MAX, Matches, MergedSearch, SearchKey, SearchQuery};
 pub use message::{Change, ChangeKind, Committed, Details, Event, Message, Reaction, Replies};
 pub use ops::*;
+pub use preview::{LastMessage, PREVIEW_BYTES_MAX};
 pub use replay::Included;
 pub use restore::adapt_restored;
 pub use rewrites::{has_stream_rewrites, may_rewrite_stream};

@@ -74,6 +74,12 @@ pub struct Section {
     /// The users of a direct conversation.
     #[serde(default)]
     pub users: Vec<String>,
+    /// Those of `users` who have been removed from the server.
+    #[serde(default)]
+    pub former_users: Vec<String>,
+    #[serde(default)]
+    pub members_only: bool,
+    pub external_id: Option<String>,
     /// The agent with which a direct conversation was opened.
     pub agent: Option<String>,
     pub topic: Option<String>,
@@ -121,6 +127,8 @@ struct Message {
     reply_to: Option<String>,
     thread: Option<u64>,
     data: Option<Box<RawValue>>,
+    #[serde(default)]
+    mentions: Vec<String>,
     agent: Option<IgnoredAny>,
     edited_at: Option<IgnoredAny>,
     #[serde(default)]
@@ -345,6 +353,7 @@ impl Message {
             seq: Some(self.seq),
             thread: self.thread,
             data: self.data,
+            mentions: self.mentions,
             timestamp: timestamp.transpose()?,
             form,
             is_history: true,
