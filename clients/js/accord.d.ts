@@ -225,6 +225,10 @@ type Message = {
      */
     thread?: number | undefined;
     /**
+     * The users whom the author has mentioned.
+     */
+    mentions?: readonly string[] | undefined;
+    /**
      * Of a root. Deleted replies still count.
      */
     replies?: {
@@ -316,6 +320,10 @@ type MessageOptions = {
      * The `seq` of the thread's root.
      */
     thread?: number | undefined;
+    /**
+     * Up to 50 users, whose inboxes count the message. Not for `schedule`.
+     */
+    mentions?: readonly string[] | undefined;
 };
 type SendConditions = {
     /**
@@ -421,6 +429,7 @@ type Pending = {
     reply_to?: string | undefined;
     data?: Data | undefined;
     thread?: number | undefined;
+    mentions?: readonly string[] | undefined;
 };
 /**
  * What an agent has said so far. Its reply replaces it.
@@ -577,7 +586,23 @@ type MembershipFields = {
     read_seq: number;
     unread: number;
 };
-type Membership = MembershipFields & DirectFields;
+/**
+ * Only the user's own calls change them.
+ */
+type Preferences = {
+    muted?: boolean;
+    marked_unread?: boolean;
+};
+type Membership = MembershipFields & DirectFields & Preferences;
+/**
+ * `mentions` counts the unread ones, up to 100. Both fields are absent while the channel has no majority.
+ */
+type InboxItem = Membership & {
+    mentions?: number;
+    last_message?: Message & {
+        shortened?: boolean;
+    };
+};
 /**
  * Immutable; an item that did not change keeps its identity.
  */
@@ -640,6 +665,14 @@ type InviteOptions = {
 type PageOptions = {
     limit?: number;
     cursor?: string;
+    signal?: AbortSignal;
+};
+/**
+ * The default `limit` is 50.
+ */
+type ScanOptions = {
+    before?: number;
+    limit?: number;
     signal?: AbortSignal;
 };
 type Retention = {
@@ -989,6 +1022,17 @@ declare class History {
      */
     page(route: string, query: Query, signal?: AbortSignal): Promise<Page>;
     /**
+     * Reads the newest page of a filtered list that is not empty.
+     * @param {string} route Below the channel.
+     * @param {Query} query
+     * @param {import("./types.js").ScanOptions} options
+     * @returns {Promise<{messages: Message[], next?: number}>} Oldest first.
+     */
+    scan(route: string, query: Query, { before, limit, signal }: ScanOptions): Promise<{
+        messages: Message[];
+        next?: number;
+    }>;
+    /**
      * Reads messages that frames keep up to date afterwards. A read is linearizable, so it includes each frame
      * that arrived before it started. `use` gets the frames since then, and runs before any further frame.
      * @template T, Result
@@ -1200,14 +1244,19 @@ declare class Channel extends StateEmitter<ChannelState, ChannelEvents> {
     /**
      * Finds messages that contain all words of `query`, newest first.
      * @param {string} query
-     * @param {{before?: number, limit?: number, signal?: AbortSignal}} [options]
+     * @param {ScanOptions} [options]
      * @returns {Promise<{messages: Message[], next?: number}>} Pass `next` as `before` to continue.
      */
-    search(query: string, { before, limit, signal }?: {
-        before?: number;
-        limit?: number;
-        signal?: AbortSignal;
-    }): Promise<{
+    search(query: string, options?: ScanOptions): Promise<{
+        messages: Message[];
+        next?: number;
+    }>;
+    /**
+     * Reads the newest messages that are not replies in a thread, oldest first. They are not kept up to date.
+     * @param {ScanOptions} [options]
+     * @returns {Promise<{messages: Message[], next?: number}>} Pass `next` as `before` to continue.
+     */
+    topLevel(options?: ScanOptions): Promise<{
         messages: Message[];
         next?: number;
     }>;
@@ -1341,6 +1390,37 @@ declare class Accord extends Emitter<{
      * the first call reconnects it once.
      */
     memberships(): Memberships;
+    /**
+     * Lists the user's channels with their last messages, most recent first. It wakes no channel.
+     * @param {PageOptions} [options] The default `limit` is 100.
+     * @returns {Promise<{channels: InboxItem[], next?: string}>} Pass `next` as `cursor` to continue.
+     */
+    inbox({ limit, ...options }?: PageOptions): Promise<{
+        channels: InboxItem[];
+        next?: string;
+    }>;
+    /**
+     * Mutes one of the user's channels or marks it as unread, or undoes that.
+     * @param {string} id The channel.
+     * @param {Preferences} change
+     * @param {Pick<RequestOptions, "signal">} [options]
+     */
+    updateMembership(id: string, change: Preferences, options?: Pick<RequestOptions, "signal">): Promise<void>;
+    /**
+     * Finds the messages with all of the words in those channels of a server that admit the user, newest first.
+     * @param {string} server
+     * @param {string} words May be empty if there is an `author`.
+     * @param {PageOptions & {author?: string}} [options] The default `limit` is 50.
+     * @returns {Promise<{messages: (Message & {channel: string})[], next?: string}>} Pass `next` as `cursor` to continue.
+     */
+    search(server: string, words: string, { author, limit, cursor, signal }?: PageOptions & {
+        author?: string;
+    }): Promise<{
+        messages: (Message & {
+            channel: string;
+        })[];
+        next?: string;
+    }>;
     /**
      * Any REST request, with the token. Tries each node up to three times; a write takes effect once.
      * @template [T=any]
@@ -1597,4 +1677,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, Invite, InviteOptions, ListOptions, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, NewServerOptions, Options, PageOptions, Pending, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, UserInfo, ValuesChange };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, InboxItem, Invite, InviteOptions, ListOptions, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, NewServerOptions, Options, PageOptions, Pending, Preferences, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, ScanOptions, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, UserInfo, ValuesChange };

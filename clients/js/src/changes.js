@@ -126,7 +126,7 @@ function applyChange(old, change, username) {
       };
     }
     case "deleted": {
-      const { data, reactions, edited_at, streaming, interrupted, ...kept } = old;
+      const { data, mentions, reactions, edited_at, streaming, interrupted, ...kept } = old;
       return { ...kept, message: "", deleted: true };
     }
     case "appended": {

@@ -29,13 +29,10 @@ import { dictionary, Unconfirmed, Values } from "./values.js";
 /** @import { Page } from "./history.js" */
 /** @import { CallOptions, Change, ChannelOptions, ChannelState, Data, Message, MessageOptions } from "./types.js" */
 /** @import { Pending, Receipt, RequestOptions, Scheduled, SendOptions, StreamOptions } from "./types.js" */
-/** @import { PageOptions, UserInfo } from "./types.js" */
+/** @import { PageOptions, ScanOptions, UserInfo } from "./types.js" */
 /** @import { Signal, StateRead, Transaction, TransactionResult, ValuesChange } from "./types.js" */
 
 /** @typedef {{widen(options: ChannelOptions): void}} ChannelLink How the client adds a further holder's options. */
-
-/** A node scans a bounded part of the channel per request. One `search` makes at most so many. */
-const SEARCH_REQUESTS_MAX = 20;
 
 /**
  * @typedef {object} ChannelEvents
@@ -360,19 +357,24 @@ export class Channel extends StateEmitter {
   /**
    * Finds messages that contain all words of `query`, newest first.
    * @param {string} query
-   * @param {{before?: number, limit?: number, signal?: AbortSignal}} [options]
+   * @param {ScanOptions} [options]
    * @returns {Promise<{messages: Message[], next?: number}>} Pass `next` as `before` to continue.
    */
-  async search(query, { before, limit = 50, signal } = {}) {
+  async search(query, options = {}) {
     checkText(query);
-    checkIntegers({ before }, 1);
-    checkIntegers({ limit }, 1, PAGE_MAX);
-    for (let requests = 1; ; requests++) {
-      const { messages, next } = await this.#history.page("/search", { q: query, before, limit }, signal);
-      before = Number(next?.match(/[?&]before=(\d+)/)?.[1]) || undefined;
-      if (messages.length > 0 || !before || requests === SEARCH_REQUESTS_MAX)
-        return { messages: messages.reverse(), next: before };
-    }
+    const { messages, next } = await this.#history.scan("/search", { q: query }, options);
+    return { messages: messages.reverse(), next };
+  }
+
+  /**
+   * Reads the newest messages that are not replies in a thread, oldest first. They are not kept up to date.
+   * @param {ScanOptions} [options]
+   * @returns {Promise<{messages: Message[], next?: number}>} Pass `next` as `before` to continue.
+   */
+  async topLevel(options = {}) {
+    const { messages, next } = await this.#history.scan("/messages", { replies: false }, options);
+    // An earlier version ignores the parameter.
+    return { messages: messages.filter((message) => !message.thread), next };
   }
 
   /**

@@ -1,8 +1,16 @@
 import { Channel } from "./channel.js";
 import { Connection } from "./connection.js";
 import { Emitter } from "./emitter.js";
-import { AccordError, checkArgument, checkIntegers, checkUsers, parseId, unsupported } from "./error.js";
-import { PAGE_MAX } from "./history.js";
+import {
+  AccordError,
+  checkArgument,
+  checkIntegers,
+  checkText,
+  checkUsers,
+  parseId,
+  unsupported,
+} from "./error.js";
+import { PAGE_MAX, SCANS_MAX } from "./history.js";
 import { ReadMarks } from "./marks.js";
 import { Memberships, MY_CHANNELS } from "./memberships.js";
 import { Nodes } from "./nodes.js";
@@ -14,6 +22,7 @@ import { Tokens } from "./tokens.js";
 
 /** @import { CallOptions, ChannelInfo, ChannelOptions, ConnectionState, Options } from "./types.js" */
 /** @import { Invite, InviteOptions, ListOptions, NewServerOptions, UserInfo } from "./types.js" */
+/** @import { InboxItem, Message, Preferences } from "./types.js" */
 /** @import { Quota, Retention, RetentionPreview, Usage } from "./types.js" */
 /** @import { Member, NewChannelOptions, PageOptions, RequestOptions, ServerInfo, SettingsChange } from "./types.js" */
 
@@ -136,6 +145,51 @@ export class Accord extends Emitter {
   memberships() {
     this.#memberships ??= new Memberships(this.#settings, this.#connection, this.#marks);
     return this.#memberships;
+  }
+
+  /**
+   * Lists the user's channels with their last messages, most recent first. It wakes no channel.
+   * @param {PageOptions} [options] The default `limit` is 100.
+   * @returns {Promise<{channels: InboxItem[], next?: string}>} Pass `next` as `cursor` to continue.
+   */
+  async inbox({ limit = 100, ...options } = {}) {
+    const { items, next } = await listPage(
+      this.#settings,
+      MY_CHANNELS,
+      { ...options, limit },
+      { order: "recent" },
+    );
+    // An earlier version ignores the order.
+    if (items.some((item) => item.muted === undefined)) throw unsupported();
+    return { channels: items, next };
+  }
+
+  /**
+   * Mutes one of the user's channels or marks it as unread, or undoes that.
+   * @param {string} id The channel.
+   * @param {Preferences} change
+   * @param {Pick<RequestOptions, "signal">} [options]
+   */
+  async updateMembership(id, change, options) {
+    const path = asUser(this.#settings, `${MY_CHANNELS}/${parseId(id)}`);
+    await this.#call(path, isEmpty, { ...options, method: "PATCH", body: change });
+  }
+
+  /**
+   * Finds the messages with all of the words in those channels of a server that admit the user, newest first.
+   * @param {string} server
+   * @param {string} words May be empty if there is an `author`.
+   * @param {PageOptions & {author?: string}} [options] The default `limit` is 50.
+   * @returns {Promise<{messages: (Message & {channel: string})[], next?: string}>} Pass `next` as `cursor` to continue.
+   */
+  async search(server, words, { author, limit = 50, cursor, signal } = {}) {
+    checkText(words);
+    const [path, query] = [`${serverPath(server)}/search`, { q: words.trim() || undefined, author }];
+    for (let requests = 1; ; requests++) {
+      const { items, next } = await listPage(this.#settings, path, { limit, cursor, signal }, query);
+      if (items.length > 0 || !next || requests === SCANS_MAX) return { messages: items, next };
+      cursor = next;
+    }
   }
 
   /**

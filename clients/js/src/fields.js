@@ -1,6 +1,14 @@
 // Validates the arguments of a channel's writes, and converts them to the fields of frames.
 
-import { checkArgument, checkIntegers, checkText, copyJson, parseData, parseId } from "./error.js";
+import {
+  checkArgument,
+  checkIntegers,
+  checkText,
+  checkUsers,
+  copyJson,
+  parseData,
+  parseId,
+} from "./error.js";
 import { dictionary } from "./values.js";
 
 /** @import { MessageOptions, Transaction } from "./types.js" */
@@ -9,9 +17,15 @@ const SIGNAL_BYTES_MAX = 2_048;
 const PARTS = ["if", "set", "add", "delete", "message"];
 
 /** @param {MessageOptions} options */
-export function fieldsOf({ replyTo, data, thread }) {
+export function fieldsOf({ replyTo, data, thread, mentions = [] }) {
   checkIntegers({ thread }, 1);
-  return { reply_to: replyTo ? parseId(replyTo) : undefined, data: parseData(data), thread };
+  checkUsers(mentions);
+  return {
+    reply_to: replyTo ? parseId(replyTo) : undefined,
+    data: parseData(data),
+    thread,
+    mentions: mentions.length > 0 ? [...mentions] : undefined,
+  };
 }
 
 /** @param {NonNullable<Transaction["message"]>} post */

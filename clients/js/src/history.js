@@ -1,6 +1,6 @@
 // Reads of a channel's messages, and the frames that arrive while a read is in flight.
 
-import { AccordError } from "./error.js";
+import { AccordError, checkIntegers } from "./error.js";
 import { exchange, withQuery } from "./rest.js";
 
 /** @import { Entry } from "./frames.js" */
@@ -17,6 +17,8 @@ import { exchange, withQuery } from "./rest.js";
 
 /** The most messages that a node returns at once. */
 export const PAGE_MAX = 1_000;
+/** A node scans a bounded number of messages per request. A search makes at most so many to find one. */
+export const SCANS_MAX = 20;
 /** A read that more frames overtake is repeated. */
 const RECORDED_MAX = 10_000;
 const READS_MAX = 3;
@@ -58,6 +60,23 @@ export class History {
       pos: headers.get("Accord-Pos") ?? undefined,
       next: headers.get("Link")?.match(/<(.*?)>/)?.[1],
     };
+  }
+
+  /**
+   * Reads the newest page of a filtered list that is not empty.
+   * @param {string} route Below the channel.
+   * @param {Query} query
+   * @param {import("./types.js").ScanOptions} options
+   * @returns {Promise<{messages: Message[], next?: number}>} Oldest first.
+   */
+  async scan(route, query, { before, limit = 50, signal }) {
+    checkIntegers({ before }, 1);
+    checkIntegers({ limit }, 1, PAGE_MAX);
+    for (let requests = 1; ; requests++) {
+      const { messages, next } = await this.page(route, { ...query, before, limit }, signal);
+      before = Number(next?.match(/[?&]before=(\d+)/)?.[1]) || undefined;
+      if (messages.length > 0 || !before || requests === SCANS_MAX) return { messages, next: before };
+    }
   }
 
   /**

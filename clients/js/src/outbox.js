@@ -15,6 +15,7 @@ import { randomKey } from "./retry.js";
  * @property {string} [reply_to]
  * @property {import("./types.js").Data | null} [data]
  * @property {number} [thread]
+ * @property {readonly string[]} [mentions]
  * @property {string} [follows]
  * @property {number} [posted_at] Sent as `timestamp`.
  * @property {boolean} [streaming]

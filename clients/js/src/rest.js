@@ -83,13 +83,14 @@ export function asUser({ username }, path, query) {
  * @param {Settings} settings
  * @param {string} path
  * @param {import("./types.js").PageOptions} options
+ * @param {Query} [query]
  * @returns {Promise<{items: any[], next?: string}>} `next` is the cursor of the following page.
  */
-export async function listPage(settings, path, { limit = LIST_MAX, cursor, signal }) {
+export async function listPage(settings, path, { limit = LIST_MAX, cursor, signal }, query) {
   checkIntegers({ limit }, 1, LIST_MAX);
   const { body, headers } = await exchange(
     settings,
-    asUser(settings, path, { limit, cursor }),
+    asUser(settings, path, { ...query, limit, cursor }),
     { signal },
     Array.isArray,
   );

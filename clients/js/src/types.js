@@ -47,6 +47,7 @@
  * @property {string} [agent] The agent that wrote it.
  * @property {Data} [data]
  * @property {number} [thread] The `seq` of the root, if this is a reply in a thread.
+ * @property {readonly string[]} [mentions] The users whom the author has mentioned.
  * @property {{count: number, last_seq: number}} [replies] Of a root. Deleted replies still count.
  * @property {readonly Reaction[]} [reactions] In order of first use.
  * @property {number} [edited_at] Unix milliseconds.
@@ -76,6 +77,7 @@
  * @property {string} [replyTo] The `id` of a message.
  * @property {Data} [data]
  * @property {number} [thread] The `seq` of the thread's root.
+ * @property {readonly string[]} [mentions] Up to 50 users, whose inboxes count the message. Not for `schedule`.
  */
 
 /**
@@ -127,6 +129,7 @@
  * @property {string} [reply_to]
  * @property {Data} [data]
  * @property {number} [thread]
+ * @property {readonly string[]} [mentions]
  */
 
 /**
@@ -195,7 +198,13 @@
  * @property {number} unread
  */
 
-/** @typedef {MembershipFields & DirectFields} Membership */
+/** @typedef {{muted?: boolean, marked_unread?: boolean}} Preferences Only the user's own calls change them. */
+/** @typedef {MembershipFields & DirectFields & Preferences} Membership */
+
+/**
+ * @typedef {Membership & {mentions?: number, last_message?: Message & {shortened?: boolean}}} InboxItem
+ * `mentions` counts the unread ones, up to 100. Both fields are absent while the channel has no majority.
+ */
 
 /**
  * @typedef {object} MembershipsState Immutable; an item that did not change keeps its identity.
@@ -220,6 +229,7 @@
 /** @typedef {{externalId?: string, signal?: AbortSignal}} ListOptions `externalId` selects at most one item. */
 /** @typedef {{expiresAt?: Date | number, usesMax?: number, signal?: AbortSignal}} InviteOptions */
 /** @typedef {{limit?: number, cursor?: string, signal?: AbortSignal}} PageOptions `limit` is 1,000 at most. */
+/** @typedef {{before?: number, limit?: number, signal?: AbortSignal}} ScanOptions The default `limit` is 50. */
 /** @typedef {{max_age_ms?: number, max_messages?: number}} Retention */
 /** @typedef {{messages_removed: number, channels_affected: number}} RetentionPreview */
 /** @typedef {{stored_bytes?: number, channels?: number, write_bytes_per_second?: number}} Quota */

@@ -5,7 +5,7 @@ import { after, before, beforeEach, test } from "node:test";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
 import { until } from "./support/until.js";
-import { read, serve } from "./support/world.js";
+import { read, serve, texts } from "./support/world.js";
 
 const AUTH = "name_claim = 'name'\nwriters_create = true\nanonymous = 'write'\nanonymous_manage = true";
 
@@ -104,7 +104,7 @@ test("a guest runs the README's examples, and another guest sees only the public
   const [accord, other] = ["sample-user", "sample-other"].map((username) =>
     connect(t, cluster.urls, { username }),
   );
-  const text = read("README.md").match(/## Private channels.*## Server members/s)[0];
+  const text = read("README.md").match(/## Private channels.*## Inbox/s)[0];
   const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
   const run = new (async () => {}).constructor("accord", "server", "general", "console", examples.join(""));
   await run(accord, { id: server }, accord.channel(server, general.id), { log() {} });
@@ -188,6 +188,62 @@ test("an external id finds or creates a server and a channel", async (t) => {
   await assert.rejects(admin.createChannel(team.id, "plans", { externalId }), { status: 409 });
 });
 
+test("the inbox has previews, mentions and preferences, most recent first", async (t) => {
+  const [ivy, jo] = [signIn(t, "ivy"), signIn(t, "jo")];
+  const list = jo.memberships();
+  const older = await ivy.createChannel(server, "older", { members: ["jo"] });
+  const newer = await ivy.createChannel(server, "newer", { members: ["jo"] });
+  const channel = await joined(ivy.channel(server, older.id));
+  const sent = await channel.send("@jo hello", { mentions: ["jo"] });
+  assert.deepEqual(sent.mentions, ["jo"]);
+  await channel.transact({ message: { message: "@jo again", mentions: ["jo"] } });
+  await ivy.channel(server, newer.id).send("news");
+  await jo.updateMembership(older.id, { muted: true, marked_unread: true });
+  const first = await jo.inbox({ limit: 1 });
+  const second = await jo.inbox({ cursor: first.next });
+  assert.deepEqual(
+    [...first.channels, ...second.channels].map((it) => [it.last_message.message, it.mentions, it.muted]),
+    [
+      ["news", 0, false],
+      ["@jo again", 2, true],
+    ],
+  );
+  await becomes(() => [list.get(older.id)?.marked_unread, list.get(older.id)?.unread], [true, 2]);
+  await jo.updateMembership(older.id, { marked_unread: false });
+  await becomes(() => [list.get(older.id).marked_unread, list.get(older.id).muted], [undefined, true]);
+  await channel.delete(sent.seq);
+  await becomes(() => channel.state.messages[0], await channel.get(sent.seq));
+});
+
+test("a search covers a server, and a timeline omits replies", async (t) => {
+  const accord = signIn(t, "kim");
+  const channel = accord.channel(server, general.id);
+  const text = read("README.md").match(/## Inbox.*?```js\n(.*?)```/s)[1];
+  const run = new (async () => {}).constructor("accord", "server", "general", "console", text);
+  await accord.joinChannel(server, general.id);
+  await run(accord, { id: server }, channel, { log() {} });
+  const { id } = await accord.createChannel(server, "other");
+  await accord.channel(server, id).send("CAFE");
+  const first = await accord.search(server, "café", { limit: 1 });
+  const second = await accord.search(server, "café", { cursor: first.next });
+  assert.deepEqual(
+    [...first.messages, ...second.messages].map((it) => it.channel),
+    [id, general.id],
+  );
+  await cluster.post(general, "Second");
+  assert.deepEqual(texts((await accord.search(server, "", { author: "sample-poster" })).messages), [
+    "Second",
+  ]);
+
+  for (const reply of ["Yes", "No"]) await channel.send(reply, { thread: 1 });
+  const newest = await channel.topLevel({ limit: 1 });
+  const earlier = await channel.topLevel({ before: newest.next });
+  assert.deepEqual(
+    [...earlier.messages, ...newest.messages].map((it) => it.seq),
+    [1, 2],
+  );
+});
+
 test("the README's examples of invitations and external ids run", async (t) => {
   const text = read("README.md").match(/## Server members.*## Conditional/s)[0];
   const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
@@ -206,6 +262,7 @@ test("a field that an older node has ignored is reported", async (t) => {
   const accord = connect(t, url, { username: "ada" });
   assert.deepEqual(await accord.servers({ externalId: "team" }), []);
   for (const call of [
+    () => accord.inbox(),
     () => accord.createServer("Closed", { membersOnly: true }),
     () => accord.updateServer(server, { members_only: true }),
     () => accord.createChannel(server, "general", { externalId: "room" }),

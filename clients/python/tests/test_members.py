@@ -22,11 +22,13 @@ from accord_client import (
     ChannelUpdated,
     ConflictError,
     Connection,
+    Deleted,
     ForbiddenError,
     GoneError,
     Member,
     NotFoundError,
     Presence,
+    SearchResult,
     UnauthenticatedError,
     UserInfo,
 )
@@ -452,3 +454,39 @@ def test_an_external_id_finds_or_creates_a_server_and_a_channel(cluster):
         assert [it.name for it in accord.channels(server.id, external_id=id)] == ["renamed"]
         with pytest.raises(ConflictError):
             accord.create_channel(server.id, "general", private=True, external_id=id)
+
+
+async def test_the_inbox_has_previews_mentions_and_preferences(user, server):
+    ada, bea = user("ada"), user("bea")
+    older, newer = [await ada.create_channel(server, it, members=bea.name) for it in ("old", "new")]
+    sent = await older.send("Hello", mentions=bea.name)
+    assert sent.mentions == (bea.name,)
+    await newer.send("News")
+    async with bea.watch_my_channels() as mine:
+        await (await same(bea, older)).update_membership(muted=True, marked_unread=True)
+        await reaches(mine, older, muted=True, marked_unread=True, unread=1)
+    inbox = [(it.last_message.message, it.mentions, it.muted) for it in await bea.inbox()]
+    assert inbox == [("News", 0, False), ("Hello", 1, True)]
+    assert [it.id for it in await bea.inbox(limit=1)] == [newer.id]
+    async with older.watch(history=1) as watch:
+        await older.delete(sent.seq)
+        await until(watch, lambda event: isinstance(event, Deleted))
+        assert watch.messages == [await older.get(sent.seq)]
+
+
+def test_a_search_covers_a_server_and_a_timeline_omits_replies(cluster):
+    with Accord(cluster.urls, username="ada") as accord:
+        server = accord.create_server(uuid4().hex).id
+        general, other = (accord.create_channel(server, name) for name in ("general", "other"))
+        first = general.send("Lunch at the café?", mentions=["bea"])
+        second = other.send("CAFE", username="bea")
+        found = [SearchResult(other.id, second), SearchResult(general.id, first)]
+        assert accord.search(server, "cafe") == found
+        assert (
+            accord.search(server, "cafe", limit=1)
+            == accord.search(server, author="bea")
+            == found[:1]
+        )
+        general.send_many(["Second", "Third", *[{"message": "Yes", "thread": first.seq}] * 3])
+        assert [it.seq for it in general.top_level(limit=2)] == [2, 3]
+        assert [it.seq for it in general.top_level(before=3)] == [1, 2]

@@ -92,6 +92,7 @@ async def test_an_ignored_restriction_or_external_id_is_reported():
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as node, client(node) as accord:
         assert await accord.servers(external_id="team") == []
         for call in (
+            accord.inbox(),
             accord.create_server("Closed", members_only=True),
             accord.update_server(server["id"], members_only=True),
             accord.create_channel(server["id"], "general", external_id="room"),

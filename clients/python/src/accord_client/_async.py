@@ -18,16 +18,19 @@ from ._channel import AsyncChannel
 from ._consumer import LEASE_MS_DEFAULT, AsyncConsumer
 from ._core import Core
 from ._errors import AccordError, NotFoundError
-from ._http import Http, needs_route, parse_json, path_segment, with_query
+from ._http import PAGE_ITEMS, Http, needs_route, parse_json, path_segment, with_query
 from ._job import AsyncHandler, AsyncJob, webhook_request
 from ._json import Json, unix_ms, without_ellipsis, without_none
 from ._models import (
     ChannelInfo,
+    InboxItem,
     Invite,
     Member,
     Membership,
+    Message,
     Quota,
     Retention,
+    SearchResult,
     ServerInfo,
     Usage,
     UserInfo,
@@ -198,6 +201,26 @@ class AsyncAccord:
             yield channels
         finally:
             await channels._close()
+
+    async def inbox(self, *, limit: int = 100, username: str | None = None) -> list[InboxItem]:
+        """The user's most recently active channels, with their last messages and mentions."""
+        return await self._user.inbox(username, limit)
+
+    async def search(
+        self,
+        server: str,
+        words: str = "",
+        *,
+        author: str | None = None,
+        limit: int = 50,
+        username: str | None = None,
+    ) -> list[SearchResult]:
+        """The messages with all the words in the server's visible channels, newest first."""
+        path = self._user.path(f"{await self._server_path(server)}/search", username)
+        query = {"q": words.strip() or None, "author": author, "limit": min(limit, PAGE_ITEMS)}
+        with needs_route("the search of a server"):
+            items = await self._http.get_pages(with_query(path, **query), limit)
+        return [SearchResult(item["channel"], Message.from_json(item)) for item in items]
 
     async def server_members(self, server: str) -> list[Member]:
         """The users with a grant in the server, sorted by name."""

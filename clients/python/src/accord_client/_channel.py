@@ -25,7 +25,7 @@ from ._state import State, transaction_body
 from ._stream import AsyncStream
 from ._subscription import AsyncSubscription, head_of
 from ._timeline import ThreadTimeline, Timeline
-from ._user import User, needs_members
+from ._user import User, name_list, needs_members
 from ._watch import AsyncWatch
 
 KEEP_DEFAULT = 1000
@@ -58,6 +58,7 @@ class AsyncChannel:
         era: str | None = None,
         follows: str | None = None,
         timestamp: int | None = None,
+        mentions: str | Iterable[str] = (),
     ) -> Message:
         """Posts a message once, however often it has to be sent, and returns it when it is durable.
 
@@ -67,6 +68,7 @@ class AsyncChannel:
         """
         body: Json = {"username": self._author(username), "message": message, "reply_to": reply_to}
         body |= without_none(data=data, thread=thread, follows=follows, timestamp=timestamp)
+        body |= without_none(mentions=name_list(mentions) or None)
         headers = None if if_match is None else {"If-Match": f'"{if_match:d}"'}
         # The name in the query admits a backend to that user's private channels.
         path = with_query(self._user.path(f"{self._path}/messages", username), era=era)
@@ -291,6 +293,10 @@ class AsyncChannel:
         page = await self._history.read(before=before, after=after, limit=limit, era=era)
         return page.messages
 
+    async def top_level(self, *, before: int | None = None, limit: int = 50) -> list[Message]:
+        """Up to 1,000 of the newest messages that are not replies in a thread, oldest first."""
+        return await self._history.top_level(before, limit)
+
     def messages(
         self, *, after: int | None = None, era: str | None = None
     ) -> AsyncGenerator[Message, None]:
@@ -414,6 +420,17 @@ class AsyncChannel:
     async def blocked(self) -> list[Member]:
         """The users who are blocked in this conversation, or banned from this channel."""
         return [Member.from_json(it | {"banned": True}) for it in await self._list_users("bans")]
+
+    async def update_membership(
+        self,
+        *,
+        muted: bool | None = None,
+        marked_unread: bool | None = None,
+        username: str | None = None,
+    ) -> None:
+        """Mutes the channel for the user or marks it as unread, or undoes that."""
+        body = without_none(muted=muted, marked_unread=marked_unread)
+        await self._user.set_preferences(self.id, body, username)
 
     async def mark_read(self, seq: int | None = None, *, username: str | None = None) -> None:
         """Advances the user's read mark, by default to the head. Only a member has a mark."""

@@ -85,6 +85,11 @@ class History:
     async def search(self, words: str, before: int | None, limit: int) -> list[Message]:
         return await self._collect("/search", limit, q=words, before=before)
 
+    async def top_level(self, before: int | None, limit: int) -> list[Message]:
+        newest = await self._collect("/messages", limit, before=before, replies="false")
+        # An earlier version ignores the parameter.
+        return [message for message in reversed(newest) if message.thread is None]
+
     async def find_kept(self, seq: int, newest_ms: int) -> tuple[int, str | None]:
         """The last seq up to `seq` that a recovery has kept, and the current era.
 

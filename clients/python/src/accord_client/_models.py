@@ -133,6 +133,8 @@ class Membership(_Info):
     users: tuple[str, ...] = ()
     display_names: Mapping[str, str] = field(default_factory=dict, hash=False)
     agent: str | None = None
+    muted: bool = False
+    marked_unread: bool = False
 
     def _advance(self, head: int, read_seq: int) -> Self:
         """Keeps the higher of the heads, and of the marks."""
@@ -203,8 +205,9 @@ class Message(Model):
     interrupted: bool = False
     updated: str | None = None
     display_name: str | None = field(default=None, compare=False)
-    # Set only in a job's `history`, if the middle of the text was left out.
+    # Set only in a job's `history` and in an inbox, if part of the text was left out.
     shortened: bool = False
+    mentions: tuple[str, ...] = ()
 
     @property
     def time(self) -> datetime:
@@ -232,7 +235,8 @@ class Message(Model):
                 return {"message": text, "data": data, "edited_at": at, "streaming": streaming}
             case Deleted():
                 content: Json = {"message": "", "data": None, "reactions": (), "edited_at": None}
-                return content | {"deleted": True, "streaming": False, "interrupted": False}
+                flags = {"deleted": True, "streaming": False, "interrupted": False}
+                return content | flags | {"mentions": ()}
             case Appended(text=text, end=end, interrupted=interrupted):
                 text = self.message + text
                 return {"message": text, "streaming": not end, "interrupted": interrupted}
@@ -246,7 +250,34 @@ class Message(Model):
     def _parse_field(name: str, value: Any) -> Any:
         if name == "reactions":
             return tuple(map(Reaction.from_json, value))
+        if name == "mentions":
+            return tuple(value)
         return Replies.from_json(value) if name == "replies" else value
+
+
+@dataclass(frozen=True, slots=True)
+class InboxItem(Membership):
+    """`mentions` counts the unread ones, up to 100.
+
+    It is None while the channel has no majority, and so is `last_message`.
+    """
+
+    mentions: int | None = None
+    last_message: Message | None = None
+
+    @staticmethod
+    def _parse_field(name: str, value: Any) -> Any:
+        if name == "last_message":
+            return Message.from_json(value)
+        return Membership._parse_field(name, value)
+
+
+@dataclass(frozen=True, slots=True)
+class SearchResult:
+    """A message, and the id of its channel."""
+
+    channel: str
+    message: Message
 
 
 @dataclass(frozen=True, slots=True)

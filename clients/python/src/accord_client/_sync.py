@@ -16,11 +16,13 @@ from ._json import Json
 from ._loop import LoopThread
 from ._models import (
     ChannelInfo,
+    InboxItem,
     Invite,
     Member,
     Membership,
     Quota,
     Retention,
+    SearchResult,
     ServerInfo,
     Usage,
     UserInfo,
@@ -156,6 +158,25 @@ class Accord:
         """Like `my_channels`, and keeps the list current. It is loaded when the block begins."""
         with self._loop.enter(self._client.watch_my_channels()) as channels:
             yield MyChannels(self._loop, channels)
+
+    def inbox(self, *, limit: int = 100, username: str | None = None) -> list[InboxItem]:
+        """The user's most recently active channels, with their last messages and mentions."""
+        return self._loop.run(self._client.inbox(limit=limit, username=username))
+
+    def search(
+        self,
+        server: str,
+        words: str = "",
+        *,
+        author: str | None = None,
+        limit: int = 50,
+        username: str | None = None,
+    ) -> list[SearchResult]:
+        """The messages with all the words in the server's visible channels, newest first."""
+        searching = self._client.search(
+            server, words, author=author, limit=limit, username=username
+        )
+        return self._loop.run(searching)
 
     def server_members(self, server: str) -> list[Member]:
         """The users with a grant in the server, sorted by name."""

@@ -15,6 +15,7 @@ from ._messages import AsyncMessages, Messages
 from ._models import Member, Message, Receipt, Scheduled, UserInfo
 from ._state import State
 from ._sync_handles import Stream, Subscription, Watch
+from ._user import name_list
 
 
 class Channel:
@@ -39,6 +40,7 @@ class Channel:
         era: str | None = None,
         follows: str | None = None,
         timestamp: int | None = None,
+        mentions: str | Iterable[str] = (),
     ) -> Message:
         """Posts a message once, however often it has to be sent, and returns it when it is durable.
 
@@ -57,6 +59,7 @@ class Channel:
             era=era,
             follows=follows,
             timestamp=timestamp,
+            mentions=name_list(mentions),
         )
         return self._loop.run(sending)
 
@@ -237,6 +240,10 @@ class Channel:
         reading = self._channel.history(before=before, after=after, limit=limit, era=era)
         return self._loop.run(reading)
 
+    def top_level(self, *, before: int | None = None, limit: int = 50) -> list[Message]:
+        """Up to 1,000 of the newest messages that are not replies in a thread, oldest first."""
+        return self._loop.run(self._channel.top_level(before=before, limit=limit))
+
     def messages(
         self, *, after: int | None = None, era: str | None = None
     ) -> Generator[Message, None, None]:
@@ -334,6 +341,20 @@ class Channel:
     def blocked(self) -> list[Member]:
         """The users who are blocked in this conversation, or banned from this channel."""
         return self._loop.run(self._channel.blocked())
+
+    def update_membership(
+        self,
+        *,
+        muted: bool | None = None,
+        marked_unread: bool | None = None,
+        username: str | None = None,
+    ) -> None:
+        """Mutes the channel for the user or marks it as unread, or undoes that."""
+        self._loop.run(
+            self._channel.update_membership(
+                muted=muted, marked_unread=marked_unread, username=username
+            )
+        )
 
     def mark_read(self, seq: int | None = None, *, username: str | None = None) -> None:
         """Advances the user's read mark, by default to the head. Only a member has a mark."""

@@ -6,7 +6,8 @@ from contextlib import AbstractContextManager
 
 from ._errors import AccordError, UnavailableError
 from ._http import PAGE_ITEMS, Http, needs_route, with_query
-from ._models import Membership
+from ._json import Json
+from ._models import InboxItem, Membership
 from ._retry import Retry
 from ._wire import connect, receive
 
@@ -43,6 +44,19 @@ class User:
         with needs_members():
             items = await self._http.get_pages(first, limit)
         return [Membership.from_json(item) for item in items]
+
+    async def inbox(self, username: str | None, limit: int) -> list[InboxItem]:
+        path = self.path(_MY_CHANNELS, username)
+        first = with_query(path, order="recent", limit=min(limit, PAGE_ITEMS))
+        with needs_members():
+            items = await self._http.get_pages(first, limit)
+        # An earlier version ignores the order.
+        if any("muted" not in item for item in items):
+            raise AccordError("the node is too old for an inbox", 501)
+        return [InboxItem.from_json(item) for item in items]
+
+    async def set_preferences(self, channel: str, body: Json, username: str | None) -> None:
+        await self._http.write("PATCH", self.path(f"{_MY_CHANNELS}/{channel}", username), body)
 
     async def check_supported(self) -> None:
         """Raises an error if the node has no members. An old one would create a public channel."""
