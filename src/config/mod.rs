@@ -26,6 +26,7 @@ pub mod proxies;
 pub mod push;
 pub mod rights;
 pub mod secret;
+pub mod sign_in;
 pub mod source;
 pub mod supervisor;
 pub mod tls;

@@ -518,6 +518,7 @@ fn holds_or_removes_text(command: &Command<'_>) -> bool {
             | Command::CopyBans(_)
             | Command::Acknowledge(_)
             | Command::React(_)
+            | Command::RemoveReaction(_)
             | Command::Stop(_)
             | Command::ExpireStream(_)
     )

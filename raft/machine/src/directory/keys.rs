@@ -58,6 +58,14 @@
 //! | `42` scope, subscription (16 bytes), group u64 BE | a deleted channel that the subscription has not reported |
 //! | `43` | the revision of the last change to a subscription |
 //! | `44` | the number of deleted channels that subscriptions have reported |
+//! | `48` object | exists if the server is for members only |
+//! | `49` | exists once a server has been for members only |
+//! | `4a` | the counts of removals from servers |
+//! | `4b` scope, user | an unfinished removal from a server |
+//! | `4c` scope, invitation (16 bytes) | an invitation |
+//! | `4d` object | the external id |
+//! | `4e` length of user u16 BE, user, blocked user | a block |
+//! | `4f` user | the counts of the user's blocks |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -120,6 +128,12 @@ const SUBSCRIPTIONS_TAG: u8 = 0x41;
 const UNDELIVERED_TAG: u8 = 0x42;
 const SUBSCRIPTION_REVISION_TAG: u8 = 0x43;
 const ACKNOWLEDGED_DELETIONS_TAG: u8 = 0x44;
+const HAS_MEMBERS_ONLY_TAG: u8 = 0x49;
+const REMOVAL_COUNTS_TAG: u8 = 0x4a;
+const REMOVAL_TAG: u8 = 0x4b;
+const INVITE_TAG: u8 = 0x4c;
+const BLOCK_TAG: u8 = 0x4e;
+const BLOCK_COUNTS_TAG: u8 = 0x4f;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -132,6 +146,8 @@ pub(super) enum ObjectRow {
     Tombstone = 0x21,
     Purge = 0x22,
     Quota = 0x3a,
+    MembersOnly = 0x48,
+    ExternalId = 0x4d,
 }
 
 impl ObjectRow {
@@ -393,10 +409,14 @@ pub(super) fn parse_relation(key: &[u8]) -> Option<ChannelIds> {
     Some((*rest.last_chunk()?, *channel))
 }
 
-/// The length keeps the keys of one user apart from those of a user whose name is longer.
 fn of_relations(user: &str, ids: &[u8]) -> Vec<u8> {
+    of_user(RELATION_TAG, user, ids)
+}
+
+/// The length keeps the keys of one user apart from those of a user whose name is longer.
+fn of_user(tag: u8, user: &str, rest: &[u8]) -> Vec<u8> {
     let length = u16::try_from(user.len()).unwrap_or(u16::MAX);
-    key(RELATION_TAG, &[&length.to_be_bytes(), user.as_bytes(), ids])
+    key(tag, &[&length.to_be_bytes(), user.as_bytes(), rest])
 }
 
 pub(super) fn relation_count(user: &str) -> Vec<u8> {
@@ -448,6 +468,34 @@ pub(super) fn parse_ban_copies(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(group.try_into().ok()?))
 }
 
+pub(super) fn has_members_only() -> Vec<u8> {
+    vec![HAS_MEMBERS_ONLY_TAG]
+}
+
+pub(super) fn removal_counts() -> Vec<u8> {
+    vec![REMOVAL_COUNTS_TAG]
+}
+
+pub(super) fn removal(server: [u8; 16], user: &str) -> Vec<u8> {
+    scoped(REMOVAL_TAG, Scope::Server(server), user.as_bytes())
+}
+
+pub(super) fn removals() -> KeyRange {
+    KeyRange::with_prefix(vec![REMOVAL_TAG], None)
+}
+
+pub(super) fn invite(server: [u8; 16], id: &[u8]) -> Vec<u8> {
+    scoped(INVITE_TAG, Scope::Server(server), id)
+}
+
+pub(super) fn block(blocker: &str, blocked: &str) -> Vec<u8> {
+    of_user(BLOCK_TAG, blocker, blocked.as_bytes())
+}
+
+pub(super) fn block_counts(user: &str) -> Vec<u8> {
+    key(BLOCK_COUNTS_TAG, &[user.as_bytes()])
+}
+
 /// Parses the key of an [`ObjectRow`].
 pub(super) fn parse_object(key: &[u8]) -> Option<Object> {
     let (scope, rest) = parse_scoped(key)?;
@@ -468,10 +516,12 @@ pub(super) fn leftovers(object: Object) -> Vec<Vec<u8>> {
             ObjectRow::Requests as u8,
             ObjectRow::Generation as u8,
             ObjectRow::FirstId as u8,
+            ObjectRow::ExternalId as u8,
         ];
         prefixes.extend(of_channels.map(|tag| key(tag, &[&[2], &server])));
         prefixes.push(key(CHANNEL_TAG, &[&server]));
         prefixes.push(scoped(UNDELIVERED_TAG, object.scope(), &[]));
+        prefixes.push(invite(server, &[]));
     }
     prefixes.sort();
     prefixes

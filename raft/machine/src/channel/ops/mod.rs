@@ -90,6 +90,7 @@ commands! {
         ClaimLease(ClaimLease),
         Act(Act<'a>),
         Acknowledge(Acknowledge),
+        RemoveReaction(RemoveReaction<'a>),
     }
 }
 
@@ -361,6 +362,12 @@ mod tests {
             is_on: true,
             key,
         };
+        let removal = RemoveReaction {
+            seq: 7,
+            username: "a",
+            reaction: "r",
+        };
+        check(Command::RemoveReaction(removal), &[b"\x23\x07\x01a\x01r"]);
         check(Command::React(react), &[b"\x11\x07\x01a\x01r\x01\x01\x01k"]);
         let append = Append {
             seq,

@@ -1,8 +1,10 @@
 //! The operations of the directory.
 
+mod admit;
 mod agent;
 mod backup;
 mod ban;
+mod block;
 mod cluster;
 mod create;
 mod delete;
@@ -13,12 +15,15 @@ mod membership;
 mod profile;
 mod replace;
 mod rule;
+mod server_member;
 mod subscription;
 mod update;
 
+pub use admit::*;
 pub use agent::*;
 pub use backup::*;
 pub use ban::*;
+pub use block::*;
 pub use cluster::*;
 pub use create::*;
 pub use delete::*;
@@ -29,6 +34,7 @@ pub use membership::*;
 pub use profile::*;
 pub use replace::*;
 pub use rule::*;
+pub use server_member::*;
 pub use subscription::*;
 pub use update::*;
 
@@ -70,6 +76,17 @@ commands! {
         Subscribe(Subscribe<'a>),
         Unsubscribe(Unsubscribe<'a>),
         AcknowledgeDeletion(AcknowledgeDeletion),
+        AddToServer(AddToServer<'a>),
+        RemoveFromServer(RemoveFromServer<'a>),
+        ContinueRemoval(ContinueRemoval),
+        CreateInvite(CreateInvite),
+        DeleteInvite(DeleteInvite),
+        AcceptInvite(AcceptInvite<'a>),
+        SetBlock(SetBlock<'a>),
+        CreateServerWith(CreateServerWith<'a>),
+        CreateAdmitting(CreateAdmitting<'a>),
+        AdmitMember(AdmitMember<'a>),
+        UpdateWithMembersOnly(UpdateWithMembersOnly<'a>),
     }
 }
 
