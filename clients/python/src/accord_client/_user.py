@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager
 
 from ._errors import AccordError, UnavailableError
-from ._http import PAGE_ITEMS, Http, needs_route, with_query
+from ._http import Http, needs_route, with_query
 from ._json import Json
 from ._models import InboxItem, Membership
 from ._retry import Retry
@@ -40,16 +40,14 @@ class User:
     async def channels(
         self, username: str | None = None, limit: int | None = None
     ) -> list[Membership]:
-        first = with_query(self.path(_MY_CHANNELS, username), limit=PAGE_ITEMS)
         with needs_members():
-            items = await self._http.get_pages(first, limit)
+            items = await self._http.get_all_pages(self.path(_MY_CHANNELS, username), limit)
         return [Membership.from_json(item) for item in items]
 
     async def inbox(self, username: str | None, limit: int) -> list[InboxItem]:
-        path = self.path(_MY_CHANNELS, username)
-        first = with_query(path, order="recent", limit=min(limit, PAGE_ITEMS))
+        path = with_query(self.path(_MY_CHANNELS, username), order="recent")
         with needs_members():
-            items = await self._http.get_pages(first, limit)
+            items = await self._http.get_all_pages(path, limit)
         # An earlier version ignores the order.
         if any("muted" not in item for item in items):
             raise AccordError("the node is too old for an inbox", 501)
