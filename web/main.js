@@ -3,7 +3,6 @@
 import { App } from "./app.js";
 import { onComposerShortcut } from "./chat/composer.js";
 import { keepScroll } from "./chat/scroll.js";
-import { unsentTexts } from "./chat/unsent.js";
 import { appView } from "./layout.js";
 import { signInView } from "./sign-in.js";
 import { Site } from "./site.js";
@@ -23,10 +22,7 @@ let app;
  */
 function begin(site) {
   const identity = identify(site);
-  const isSignOut = app?.session.identity.token && !identity?.token;
   app?.close();
-  // After signing out, the next user of this tab must not see the drafts.
-  if (isSignOut) unsentTexts.assignTo("");
   app = identity && new App(site, identity, () => begin(site));
   redraw();
 }
@@ -35,7 +31,8 @@ function begin(site) {
  * @param {Site} site
  * @returns {import("./session.js").Identity | undefined}
  */
-function identify({ settings }) {
+function identify({ settings, provider }) {
+  if (provider?.isSignedIn) return { token: provider.tokenSource() };
   if (settings.tokens && recall("token")) return { token: recall("token") };
   if (settings.cookie) return { cookie: true };
   if (settings.anonymous === "none") return undefined;
@@ -49,12 +46,14 @@ function identify({ settings }) {
 /** @param {Site} site */
 function view(site) {
   if (app && app.session.client.state.status !== "closed") return appView(app);
-  return signInView(site, app?.session.client.state, () => begin(site));
+  return signInView(site, app?.session, () => begin(site));
 }
 
 try {
   const site = await Site.load();
+  await site.provider?.finishSignIn();
   begin(site);
+  app?.session.showError(site.provider?.error ?? "");
   addEventListener("hashchange", () => app?.navigate());
   addEventListener("keydown", (event) => app && onComposerShortcut(app, event));
   // A message can also come into view without a draw: the tab is shown again, or a drawer closes.

@@ -7,7 +7,7 @@ import { redraw } from "./ui/draw.js";
 import { duration, reason } from "./ui/format.js";
 import { storage } from "./ui/storage.js";
 
-/** @typedef {{username?: string, token?: string, cookie?: boolean}} Identity */
+/** @typedef {{username?: string, token?: string | (() => Promise<string>), cookie?: boolean}} Identity */
 
 const GOING_AWAY = 1001;
 /** A failover is over sooner, and should not flash a warning. */
@@ -56,6 +56,10 @@ export class Session {
 
   get hasOutage() {
     return this.#lostAt !== undefined && performance.now() - this.#lostAt >= OUTAGE_MS;
+  }
+
+  get usesProvider() {
+    return typeof this.identity.token === "function";
   }
 
   get isReadOnly() {
@@ -129,7 +133,7 @@ export class Session {
    * @param {string} url
    */
   async fetch(url, method = "GET") {
-    const { token } = this.identity;
+    const token = this.usesProvider ? await this.site.provider?.token() : this.identity.token;
     const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
     const response = await fetch(url, { method, headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (response.ok) return response;

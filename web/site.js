@@ -13,7 +13,9 @@
  * @property {boolean} cookie
  * @property {boolean} docs
  * @property {boolean} dev
+ * @property {SignInSettings} [sign_in]
  */
+/** @typedef {{issuer: string, client_id: string, scope: string, audience?: string}} SignInSettings */
 
 const TIMEOUT_MS = 10_000;
 const RETRY_MS = 1_000;
@@ -21,13 +23,19 @@ const RETRY_MS_MAX = 10_000;
 
 export class Site {
   onNode = () => {};
+  /** @type {import("./provider.js").Provider | undefined} */
+  provider;
   /** @type {Set<number>} The nodes whose addresses are used or being tried. */
   #followed = new Set();
   /** @type {Settings["nodes"]} The nodes when the page was loaded. Its security policy names their addresses. */
   #first;
 
   static async load() {
-    return new Site(await fetchSettings(location.origin));
+    const site = new Site(await fetchSettings(location.origin));
+    const { sign_in } = site.settings;
+    // Only a cluster with a provider loads its library.
+    if (sign_in) site.provider = new (await import("./provider.js")).Provider(sign_in);
+    return site;
   }
 
   /** @param {Settings} settings */

@@ -1,6 +1,6 @@
 // What a tab remembers over reloads. It is kept by tab, so two windows can be two users.
 
-/** @typedef {"name" | "token" | "left" | "drafts" | "author"} Key */
+/** @typedef {"name" | "token" | "provider" | "attempt" | "left" | "drafts" | "author"} Key */
 
 /** @type {Map<Key, string>} */
 const memory = new Map();
