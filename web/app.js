@@ -1,8 +1,9 @@
 // All state of a signed-in page, and what the address selects: `#/cluster`, `#/chat/SERVER/CHANNEL`,
-// or a message of that channel.
+// a message of that channel, or an invitation.
 
 import { offerFocus } from "./chat/composer.js";
 import { Directory } from "./chat/directory.js";
+import { INVITE_PREFIX } from "./chat/invites.js";
 import { parseMessageLink, showLinked } from "./chat/links.js";
 import { Room } from "./chat/room.js";
 import { unsentTexts } from "./chat/unsent.js";
@@ -59,6 +60,10 @@ export class App {
     return location.hash === "#/cluster";
   }
 
+  get isInvitationShown() {
+    return location.hash.startsWith(INVITE_PREFIX);
+  }
+
   /** Makes the state follow the address. What the address leaves out stays as it is, or is the first of its list. */
   navigate() {
     const { directory, room: before } = this;
@@ -67,6 +72,8 @@ export class App {
     directory.select(server);
     if (this.isClusterShown) {
       this.monitor.start();
+    } else if (this.isInvitationShown) {
+      this.room = undefined;
     } else {
       const current = before?.channel.server === server && !before?.isGone ? before?.channel : undefined;
       const channel = named ?? current?.id ?? directory.named[0]?.id;
@@ -174,6 +181,11 @@ export class App {
       room?.channel.leave();
       const { session, directory } = this;
       room = new Room(session, server, id, directory.agents, (ms) => this.monitor.history.acknowledged(ms));
+      // The user may have lost the whole server.
+      room.channel.on(
+        "state",
+        ({ status, error }) => status === "closed" && error && directory.refresh("linearizable"),
+      );
     }
     room.agents = this.directory.agents;
     this.rooms.delete(id);

@@ -1,6 +1,7 @@
 // What surrounds the chat and the cluster view: navigation, the user, and the state of the connection.
 
 import { directoryView, goneView, welcomeView } from "./chat/directory-view.js";
+import { invitationView } from "./chat/invites.js";
 import { openPanel } from "./chat/navigation.js";
 import { openChannelSettings } from "./chat/settings.js";
 import { chatView } from "./chat/view.js";
@@ -35,6 +36,7 @@ export function appView(app) {
 /** @param {App} app */
 function content(app) {
   if (app.isClusterShown) return clusterView(app);
+  if (app.isInvitationShown) return invitationView(app);
   if (!app.room) return welcomeView(app);
   if (app.room.isGone) return goneView(app, app.room);
   // Keyed, so that no field or scroll position passes from one channel to the next.

@@ -1,6 +1,7 @@
 // One user's connection, and what the page has to tell that user about it.
 
 import { Accord, AccordError } from "../accord.js";
+import { Blocks } from "./chat/blocks.js";
 import { Names } from "./names.js";
 import { pollWhileUsed } from "./polling.js";
 import { redraw } from "./ui/draw.js";
@@ -23,6 +24,7 @@ export class Session {
   failover = "";
   onFailover = () => {};
   names = new Names();
+  blocks = new Blocks(this);
   /** Whether the cluster has members, read marks and direct conversations for this user. */
   hasMemberships = false;
   /** @type {number | undefined} */
@@ -150,6 +152,8 @@ export class Session {
       setTimeout(redraw, OUTAGE_MS);
       return;
     }
+    // No frame announces a block. A failure keeps the old list.
+    if (!this.identity.username) this.blocks.refresh().catch(() => {});
     const took = duration(performance.now() - (this.#lostAt ?? 0));
     this.#lostAt = undefined;
     // Without a majority the client tries all nodes again and again, and comes back to the same one.

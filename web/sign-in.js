@@ -1,5 +1,7 @@
 // Who the user is: a name where the cluster takes any, or else a token, which an OpenID provider may supply.
 
+import { openBlocksDialog } from "./chat/blocks.js";
+import { INVITE_PREFIX } from "./chat/invites.js";
 import { unsentTexts } from "./chat/unsent.js";
 import { html, nothing, redraw, submitted } from "./ui/draw.js";
 import { avatar, failure, iconButton } from "./ui/parts.js";
@@ -41,6 +43,7 @@ export function signInView(site, ended, restart) {
     <main class="gate"><div class="welcome stack">
       <img src="/web/icon.svg" alt="" width="52" height="52">
       <h1 class="title">Sign in to ${settings.cluster}</h1>
+      ${location.hash.startsWith(INVITE_PREFIX) ? html`<p class="muted">Sign in to accept your invitation.</p>` : nothing}
       ${failure(provider?.error || (ended ? refusal(ended) : ""))}
       ${provider ? throughProvider : settings.tokens ? form : nothing}
       ${isForGuests ? guest : nothing}
@@ -56,6 +59,7 @@ export function accountView(app) {
     <div class="account row">
       ${avatar(names.of(username), username)}<span class="grow clip" title=${username}>${names.of(username)}</span>
       ${identity.username ? iconButton("edit", "Change name", () => askForName(username, restart)) : nothing}
+      ${session.blocks.users?.size ? iconButton("block", "Blocked users", () => openBlocksDialog(app)) : nothing}
       ${identity.token ? iconButton("leave", "Sign out", () => signOut(site, restart)) : nothing}
     </div>
     ${guestSignIn(app)}`;

@@ -9,6 +9,7 @@ import { confirmDeletion, prompt } from "../ui/prompt.js";
 import { isEditable, startEdit } from "./edit.js";
 import { copyMessageLink } from "./links.js";
 import { openThread } from "./navigation.js";
+import { openReactionsDialog } from "./reactions.js";
 import { startReply } from "./reply.js";
 import { findIn } from "./scroll.js";
 
@@ -61,6 +62,7 @@ function items(room, message, thread) {
   const reply = checked(() => openThread(room, message.thread ?? message.seq));
   const answer = checked(() => startReply(room, message));
   const askKey = checked(() => askForReaction(room, message));
+  const listReactions = checked(() => openReactionsDialog(room, message));
   const remove = checked(() => askToDelete(room, message, thread));
   const reactions = REACTIONS.map(
     (key) => html`
@@ -70,6 +72,7 @@ function items(room, message, thread) {
   return html`
     <div class="quick row">${reactions}</div>
     ${menuItem("smile", "Other reaction…", askKey)}
+    ${message.reactions?.length ? menuItem("people", "Who reacted…", listReactions) : nothing}
     ${message.agent ? menuItem("reply", "Reply", answer) : nothing}
     ${thread ? nothing : menuItem("chat", "Reply in thread", reply)}
     ${copyLink}

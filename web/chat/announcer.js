@@ -21,6 +21,7 @@ export class Announcer {
   announce(message, verb = "") {
     const { isShown, session } = this.#room;
     if (!message || !isShown || message.streaming || message.deleted || message.username === session.username) return;
+    if (session.blocks.has(message)) return;
     this.#seq = message.seq;
     const author = `${session.names.author(message)} ${verb}`.trimEnd();
     session.announce(`${author}${message.thread ? ", in a thread" : ""}: ${message.message}`);

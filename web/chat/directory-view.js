@@ -4,11 +4,12 @@ import { html, nothing, repeat, typed } from "../ui/draw.js";
 import { number } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { agentBadge, avatar, failure, focusMain, iconButton, navLink, unreadBadge } from "../ui/parts.js";
-import { formDialog, prompt } from "../ui/prompt.js";
+import { formDialog } from "../ui/prompt.js";
 import { openAgentsDialog } from "./agents-dialog.js";
 import { LISTED_MAX } from "./directory.js";
 import { peopleField } from "./people-field.js";
-import { openServerSettings } from "./settings.js";
+import { openMembersDialog } from "./server-members.js";
+import { membersOnlyField, openServerSettings } from "./settings.js";
 import { unsentTexts } from "./unsent.js";
 
 /** @import { ChannelInfo } from "../../accord.js" */
@@ -32,6 +33,9 @@ export function directoryView(app) {
     </a></li>`,
   );
   const serverList = list(app, "Servers", serverLinks, [
+    serverInfo && session.site.settings.tokens
+      ? iconButton("people", "Server members", () => openMembersDialog(app, serverInfo))
+      : nothing,
     serverInfo && iconButton("agent", "Agents", () => openAgentsDialog(app, serverInfo.id)),
     settings,
     iconButton("plus", "New server", () => newServer(app)),
@@ -84,7 +88,11 @@ export function goneView(app, room) {
   const texts = [...unsent.refused.map(({ pending }) => pending.message), ...unsent.drafts.values()];
   /** @type {[unknown, string]} */
   let [title, detail] = ["No such channel", "It was deleted or is private, or the link is wrong."];
-  if (info?.direct) [title, detail] = ["This conversation was deleted", "Its messages were deleted with it."];
+  if (info && app.directory.isServerGone) {
+    [title, detail] = ["You no longer have access to this server", "You are no longer a member, or it was deleted."];
+  } else if (room.channel.state.error?.status === 403) {
+    [title, detail] = ["You have no access to this channel", "Ask one of the server's managers for an invitation."];
+  } else if (info?.direct) [title, detail] = ["This conversation was deleted", "Its messages were deleted with it."];
   else if (info?.private) {
     title = html`You no longer have access to #<bdi>${info.name}</bdi>`;
     detail = "You are no longer a member, or the channel was deleted.";
@@ -113,7 +121,8 @@ function gone(app, title, detail) {
 function firstStep(app) {
   const { session, directory } = app;
   const { servers, server, channels, error } = directory;
-  if (directory.isServerGone) return gone(app, "No such server", "It was deleted, or the link is wrong.");
+  if (directory.isServerGone)
+    return gone(app, "No such server", "It was deleted or you are not a member, or the link is wrong.");
   if (error) return failure(error);
   if (!servers || (server && !channels)) return html`<p class="muted">Loading…</p>`;
   if (session.isReadOnly) return html`<h2 class="title">Nothing to read yet</h2>`;
@@ -140,7 +149,7 @@ function firstStep(app) {
       <button @click=${() => newServer(app)}>Name your own server</button>
     </div>
     <small>“Start chatting” creates the server Playground with the channel #general.</small>
-    ${session.identity.username ? nothing : html`<small>A channel also appears here as soon as someone adds you to it.</small>`}`;
+    ${session.identity.username ? nothing : html`<small>A channel also appears here as soon as someone adds you to it. To join a server, open its invitation link.</small>`}`;
 }
 
 /**
@@ -160,9 +169,13 @@ function list({ session }, title, links, tools) {
 
 /** @param {App} app */
 function newServer({ session, directory }) {
-  const hint = "A server groups channels: a team, a customer, an app.";
-  prompt({ title: "New server", hint, label: "Name", verb: "Create" }, async (name) => {
-    const { id } = await session.client.createServer(name);
+  const body = () => html`
+    <p class="muted">A server groups channels: a team, a customer, an app.</p>
+    <label>Name<input name="name" required autocomplete="off"></label>
+    ${membersOnlyField(session, false)}`;
+  formDialog({ title: "New server", verb: "Create", body }, async (fields) => {
+    const options = fields.has("members_only") ? { membersOnly: true } : {};
+    const { id } = await session.client.createServer(String(fields.get("name")).trim(), options);
     await directory.refresh("linearizable");
     go(id);
   });

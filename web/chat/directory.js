@@ -21,7 +21,7 @@ export class Directory {
   channels;
   /** @type {string | undefined} The id of the open channel. */
   channel;
-  /** Whether the selected server was deleted, or never existed. */
+  /** Whether the selected server was deleted, never existed, or does not admit the user. */
   isServerGone = false;
   error = "";
   /** @type {ChannelInfo | undefined} The open channel, if it is beyond the end of the list. */
@@ -108,7 +108,7 @@ export class Directory {
     if (servers.status === "fulfilled") this.servers = servers.value;
     if (channels.status === "fulfilled") this.channels = channels.value;
     this.#unlisted = unlisted.status === "fulfilled" ? unlisted.value : undefined;
-    this.isServerGone = channels.status === "rejected" && channels.reason.status === 404;
+    this.isServerGone = channels.status === "rejected" && [403, 404].includes(channels.reason.status);
     if (this.isServerGone) this.channels = [];
     const error = [servers, channels].find((result) => result.status === "rejected")?.reason;
     this.error = reason(error ?? "");

@@ -3,10 +3,11 @@
 import { html, nothing, repeat } from "../ui/draw.js";
 import { number } from "../ui/format.js";
 import { menuItem, openMenu } from "../ui/menu.js";
-import { avatar, focusMain, iconButton } from "../ui/parts.js";
+import { focusMain, iconButton } from "../ui/parts.js";
 import { formDialog } from "../ui/prompt.js";
 import { MEMBERS_SHOWN_MAX } from "./members.js";
 import { peopleField } from "./people-field.js";
+import { fullName, personView } from "./person.js";
 
 /** @import { App } from "../app.js" */
 /** @import { Room } from "./room.js" */
@@ -53,12 +54,12 @@ export function presenceView(app, room) {
  */
 export function blockNotice(room) {
   const { session, members } = room;
-  const user = room.info?.direct && members.banned.find((name) => name !== session.username);
+  const user = room.info?.users?.length === 2 && room.info.users.find((name) => members.isBlocked(name));
   if (!user) return undefined;
   return html`
     <p class="notice info">
       <span class="grow">You blocked <bdi>${session.names.label(user)}</bdi>.</span>
-      <button class="small" @click=${() => session.attempt(() => members.change("unblock", [user]))}>Unblock</button>
+      <button class="small" @click=${() => session.attempt(() => members.setBlocked(user, false))}>Unblock</button>
     </p>`;
 }
 
@@ -73,13 +74,8 @@ function people(app, room, label, users) {
   /** @param {string} user */
   const row = (user) => {
     const [name, isOwn] = [session.names.of(user), user === session.username];
-    const content = html`
-      ${avatar(name, user)}
-      <span class="names">
-        <bdi class="clip">${name}</bdi> ${name === user ? nothing : html`<small class="clip"><bdi>${user}</bdi></small>`}
-      </span>
-      ${isOwn ? html`<small>you</small>` : nothing}
-      ${room.members.banned.includes(user) ? html`<small>${room.info?.direct ? "blocked" : "banned"}</small>` : nothing}`;
+    const status = room.members.isBlocked(user) ? "blocked" : room.members.banned.includes(user) && "banned";
+    const content = [personView(session, user), status ? html`<small>${status}</small>` : nothing];
     if (isOwn || !session.hasMemberships) return html`<li class="person" title=${user}>${content}</li>`;
     /** @param {Event} event */
     const open = ({ currentTarget }) => openMenu(/** @type {Element} */ (currentTarget), name, menu(app, room, user));
@@ -97,14 +93,15 @@ function menu(app, room, user) {
   const { session, members, info, channel } = room;
   const isPair = info?.users?.length === 2 && info.users.includes(user);
   const talk = () => session.attempt(() => app.openDirect(channel.server, [user]));
-  const block = members.banned.includes(user)
-    ? menuItem("block", "Unblock", () => session.attempt(() => members.change("unblock", [user])))
+  const block = members.isBlocked(user)
+    ? menuItem("block", "Unblock", () => session.attempt(() => members.setBlocked(user, false)))
     : menuItem("block", "Block…", () => askToBlock(room, user), "bad");
   const needsToken = html`<p class="menu-note"><small>A guest cannot block users.</small></p>`;
   const remove = menuItem("leave", "Remove from channel…", () => askToRemove(room, user), "bad");
   return html`
     <p class="menu-title"><small>User name</small> <bdi>${user}</bdi></p>
-    ${isPair ? (session.identity.username ? needsToken : block) : menuItem("chat", "Send a direct message", talk)}
+    ${isPair ? nothing : menuItem("chat", "Send a direct message", talk)}
+    ${isPair && session.identity.username ? needsToken : isPair || session.blocks.users ? block : nothing}
     ${!info?.direct && members.users?.includes(user) ? remove : nothing}`;
 }
 
@@ -170,7 +167,7 @@ function askForMembers(room) {
 function askToRemove(room, user) {
   const effect = room.info?.private ? "loses access to this channel" : "can still open this public channel";
   const body = () => html`
-    <p class="muted">${fullName(room, user)} ${effect}. Only a manager of the channel can remove others.</p>`;
+    <p class="muted">${fullName(room.session, user)} ${effect}. Only a manager of the channel can remove others.</p>`;
   formDialog({ title: "Remove this member?", verb: "Remove", tone: "danger", body }, (_, signal) =>
     room.members.change("removeMember", [user], signal),
   );
@@ -181,18 +178,11 @@ function askToRemove(room, user) {
  * @param {string} user
  */
 function askToBlock(room, user) {
-  const body = () => html`
-    <p class="muted">${fullName(room, user)} can no longer read or write in this conversation, until you undo this.</p>`;
+  const effect = room.session.blocks.users
+    ? "can no longer send you direct messages in any server, and this page folds their other messages"
+    : "can no longer read or write in this conversation";
+  const body = () => html`<p class="muted">${fullName(room.session, user)} ${effect}, until you undo this.</p>`;
   formDialog({ title: "Block this user?", verb: "Block", tone: "danger", body }, (_, signal) =>
-    room.members.change("block", [user], signal),
+    room.members.setBlocked(user, true, signal),
   );
-}
-
-/**
- * @param {Room} room
- * @param {string} user
- */
-function fullName({ session }, user) {
-  const name = session.names.of(user);
-  return html`<strong><bdi>${name}</bdi></strong>${name === user ? nothing : html` (<bdi>${user}</bdi>)`}`;
 }

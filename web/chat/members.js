@@ -93,6 +93,26 @@ export class Members {
     }
   }
 
+  /** @param {string} username */
+  isBlocked(username) {
+    const { session, info } = this.#room;
+    const isBannedHere = Boolean(info?.direct) && username !== session.username && this.banned.includes(username);
+    return isBannedHere || session.blocks.has({ username });
+  }
+
+  /**
+   * Until an upgrade is finalized, a block is only a ban in this conversation.
+   * @param {string} user
+   * @param {boolean} isBlocked
+   * @param {AbortSignal} [signal]
+   */
+  async setBlocked(user, isBlocked, signal) {
+    const { blocks } = this.#room.session;
+    if (!blocks.users) return this.change(isBlocked ? "block" : "unblock", [user], signal);
+    await blocks.set(user, isBlocked, signal);
+    await this.refresh("linearizable");
+  }
+
   /** A manager who looks into a private channel does not become its member. */
   get #mayJoinQuietly() {
     const { session, channel, info, membership } = this.#room;

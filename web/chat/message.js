@@ -1,6 +1,6 @@
 // One entry of a list of messages, with its data, reactions and link to a thread.
 
-import { guard, html, nothing, repeat } from "../ui/draw.js";
+import { drawNow, guard, html, nothing, repeat } from "../ui/draw.js";
 import { counted, duration, moment, number, time } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { markdown } from "../ui/markdown.js";
@@ -10,6 +10,7 @@ import { editView } from "./edit.js";
 import { jobState } from "./job-view.js";
 import { isParked } from "./jobs.js";
 import { openThread } from "./navigation.js";
+import { findIn } from "./scroll.js";
 
 /** @import { Message } from "../../accord.js" */
 /** @import { Room } from "./room.js" */
@@ -25,6 +26,7 @@ const LINE_CHARS_MAX = 200;
  * @param {{isFirst: boolean, thread?: number, quoted?: Message}} context `thread` is set in the thread's pane.
  */
 export function messageView(room, message, { isFirst, thread, quoted }) {
+  if (room.isFolded(message)) return foldedView(room, message, thread);
   const edit = room.edits.get(message.seq);
   const job = room.jobs.of(message.seq);
   const isQuestion = job?.question?.seq === message.seq;
@@ -70,6 +72,24 @@ export function entryView(room, entry, { isFirst, state, isTarget, isQuestion, a
 }
 
 /**
+ * Renders a message of a blocked user.
+ * @param {Room} room
+ * @param {Message} message
+ * @param {number | undefined} thread
+ */
+function foldedView(room, { id, seq }, thread) {
+  const unfold = () => {
+    room.unfolded.add(id);
+    drawNow();
+    findIn(thread, `[data-seq="${seq}"]`)?.focus();
+  };
+  return html`
+    <article class="message" data-seq=${seq} tabindex="-1">
+      <div class="row"><small class="text">Message from a blocked user</small><button class="quiet small" @click=${unfold}>Show</button></div>
+    </article>`;
+}
+
+/**
  * Marks a reply that is shown outside its thread.
  * @param {Room} room
  * @param {number | undefined} root
@@ -97,7 +117,8 @@ function dataView(data) {
  */
 export function quote({ session }, quoted) {
   const { message, deleted } = quoted;
-  const text = deleted ? html`<em>Message deleted</em>` : message.slice(0, LINE_CHARS_MAX);
+  const omitted = deleted ? "Message deleted" : session.blocks.has(quoted) && "Message from a blocked user";
+  const text = omitted ? html`<em>${omitted}</em>` : message.slice(0, LINE_CHARS_MAX);
   return html`<small class="quote clip"><bdi>${session.names.author(quoted)}</bdi>: ${text}</small>`;
 }
 

@@ -62,7 +62,8 @@ function committed(room, messages, viewport, thread, root) {
     const before = messages[start + index - 1];
     const isNewDay = !isSameDay((before ?? root)?.timestamp ?? 0, message.timestamp);
     const notes = hasNotes && before ? notesBetween(room, before.seq, message.seq) : [];
-    const isFirst = isNewDay || notes.length > 0 || message === firstNew || beginsGroup(message, before);
+    const isAfterBreak = isNewDay || notes.length > 0 || message === firstNew || (before && room.isFolded(before));
+    const isFirst = isAfterBreak || beginsGroup(message, before);
     const quoted = message.reply_to === before?.id ? undefined : byId.get(message.reply_to ?? "");
     return [
       notes,

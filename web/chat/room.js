@@ -49,6 +49,8 @@ export class Room {
   info;
   /** @type {Map<number, import("./edit.js").Edit>} The open edit fields, by the message's `seq`. */
   edits = new Map();
+  /** @type {Set<string>} The ids of blocked users' messages that the user has chosen to see. */
+  unfolded = new Set();
   /** @type {OpenThread | undefined} */
   thread;
   /** @type {"search" | "state" | undefined} The open side panel. An open thread covers it. */
@@ -128,7 +130,7 @@ export class Room {
   /** Whether the channel was deleted, never existed, or does not admit the user. */
   get isGone() {
     const { status, error } = this.channel.state;
-    return status === "closed" && error?.status === 404;
+    return status === "closed" && (error?.status === 404 || error?.problem === "/problems/forbidden");
   }
 
   get mayWrite() {
@@ -234,6 +236,11 @@ export class Room {
   /** @param {number | undefined} thread */
   viewportOf(thread) {
     return thread ? this.thread?.viewport : this.viewport;
+  }
+
+  /** @param {Message} message */
+  isFolded(message) {
+    return this.session.blocks.has(message) && !this.unfolded.has(message.id);
   }
 
   /** @param {Message} message */

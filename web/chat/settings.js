@@ -1,4 +1,4 @@
-// The settings dialog of a channel or a server: name, topic, retention, quota, and deletion.
+// The settings dialog of a channel or a server: name, topic, retention, admission, quota, and deletion.
 
 import { openSubscriptionsDialog } from "../cluster/subscriptions.js";
 import { html, nothing, typed } from "../ui/draw.js";
@@ -12,12 +12,12 @@ import { describe, toFields, toPolicy, UNITS_MS } from "./retention.js";
 /** @import { Quota, Usage } from "../../accord.js" */
 /** @import { App } from "../app.js" */
 /** @import { Policy, PolicyFields } from "./retention.js" */
-/** @typedef {{name?: string, topic?: string | null, retention?: Policy | null, quota?: Quota}} Changes */
+/** @typedef {{name?: string, topic?: string | null, retention?: Policy | null, quota?: Quota, members_only?: boolean}} Changes */
 /** @typedef {PolicyFields & {name: string, topic: string}} Fields */
 /**
  * @typedef {object} Subject
  * @property {"channel" | "server"} kind
- * @property {{name: string, topic?: string, retention?: Policy, quota?: Quota}} current
+ * @property {{name: string, topic?: string, retention?: Policy, quota?: Quota, members_only?: boolean}} current
  * @property {Policy} [inherited]
  * @property {Promise<Usage>} [usage]
  * @property {unknown} [tools] Shown once the usage has loaded, which proves that the user is a manager.
@@ -62,6 +62,18 @@ export function openServerSettings(app, current) {
 }
 
 /**
+ * Renders the checkbox `members_only` of a server. Without tokens, a cluster cannot tell its users apart.
+ * @param {import("../session.js").Session} session
+ * @param {boolean} isChecked
+ */
+export function membersOnlyField({ site }, isChecked) {
+  if (!site.settings.tokens && !isChecked) return nothing;
+  return html`
+    <label class="check"><input type="checkbox" name="members_only" ?checked=${isChecked}>Members only</label>
+    <small>Only members and managers can open the server. Users join through an invitation link.</small>`;
+}
+
+/**
  * @param {App} app
  * @param {Subject} subject
  */
@@ -71,6 +83,7 @@ function openSettings(app, subject) {
   const fields = { ...initial };
   const initialQuota = toQuotaFields(current.quota);
   const quota = { ...initialQuota };
+  const wasMembersOnly = Boolean(current.members_only);
   /** @type {Usage | undefined} */
   let usage;
   const remove = () => {
@@ -82,12 +95,12 @@ function openSettings(app, subject) {
     verb: "Save",
     body: () => [
       fieldsView(subject, fields, initial),
-      kind === "server" ? quotaView(quota, usage) : nothing,
+      kind === "server" ? [membersOnlyField(app.session, wasMembersOnly), quotaView(quota, usage)] : nothing,
       usage && subject.tools,
     ],
     aside: html`<button type="button" class="quiet aside bad" @click=${remove}>Delete ${kind}…</button>`,
   };
-  const dialog = formDialog(form, async (_, signal) => {
+  const dialog = formDialog(form, async (entries, signal) => {
     // Only the changed fields are sent, so that a concurrent change of another field is not reverted.
     /** @type {Changes} */
     const changes = {};
@@ -95,6 +108,7 @@ function openSettings(app, subject) {
     if (fields.topic !== initial.topic) changes.topic = fields.topic.trim() || null;
     if (isPolicyChanged(fields, initial)) changes.retention = toPolicy(fields);
     if (JSON.stringify(quota) !== JSON.stringify(initialQuota)) changes.quota = toQuota(quota);
+    if (entries.has("members_only") !== wasMembersOnly) changes.members_only = !wasMembersOnly;
     if (Object.keys(changes).length === 0) return;
     if (changes.retention !== undefined) await confirmRetention(subject, changes.retention, signal);
     await subject.update(changes, signal);

@@ -20,7 +20,7 @@ before(async () => {
     startCluster({ size: 1, auth: authSection(provider, audience), tokens: true, config: WEB_SECTION });
   cluster = await start();
   byIdToken = await start(CLIENT_ID);
-  await provider.admit([...cluster.urls, ...byIdToken.urls]);
+  provider.admit([...cluster.urls, ...byIdToken.urls]);
 });
 beforeEach(() => {
   Object.assign(provider, { tokenSeconds: 3600, audience: "accord", issuesRefreshTokens: true, isDown: false });

@@ -34,20 +34,54 @@ export async function startProvider() {
     refreshTokens: new Map(),
     admit(origins) {
       const uris = origins.map((origin) => `${origin}/`);
-      return provider.Client.adapter.upsert(CLIENT_ID, {
+      const client = {
         client_id: CLIENT_ID,
         token_endpoint_auth_method: "none",
         grant_types: ["authorization_code", "refresh_token"],
         redirect_uris: uris,
         post_logout_redirect_uris: uris,
-      });
+      };
+      serve = createHandler(control, privateKey, [client]);
     },
     stop() {
       server.closeAllConnections();
       server.close();
     },
   };
-  const provider = new Provider(issuer, {
+  let serve = createHandler(control, privateKey, []);
+  const server = createServer((request, response) => {
+    if (!control.isDown) return serve(request, response);
+    control.refused++;
+    response.writeHead(503).end();
+  });
+  await once(server.listen(port, "127.0.0.1"), "listening");
+  return control;
+}
+
+/** The `[auth]` section of docs/sign-in.md, for this provider. */
+export function authSection({ issuer }, audience = "accord") {
+  return `issuer = "${issuer}"
+jwks_url = "${issuer}/jwks"
+audience = "${audience}"
+name_claim = "name"
+web_client_id = "${CLIENT_ID}"
+authenticated = "write"
+managers = ["ada"]
+`;
+}
+
+/** Signs in from the page's sign-in view. */
+export async function signInAs(page, user) {
+  await page.getByRole("button", { name: "Sign in", exact: true }).click();
+  await page.locator("[name=login]").fill(user);
+  await page.locator("[name=password]").fill("any");
+  await page.getByRole("button", { name: "Sign-in" }).click();
+  await page.getByRole("button", { name: "Continue" }).click();
+}
+
+function createHandler(control, privateKey, clients) {
+  const provider = new Provider(control.issuer, {
+    clients,
     jwks: { keys: [privateKey.export({ format: "jwk" })] },
     cookies: { keys: ["a key for tests"] },
     findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub }) }),
@@ -77,33 +111,5 @@ export async function startProvider() {
     // The default pages load a font from the internet.
     if (typeof context.body === "string") context.body = context.body.replace(/@import url\(.*?\);/g, "");
   });
-  const serve = provider.callback();
-  const server = createServer((request, response) => {
-    if (!control.isDown) return serve(request, response);
-    control.refused++;
-    response.writeHead(503).end();
-  });
-  await once(server.listen(port, "127.0.0.1"), "listening");
-  return control;
-}
-
-/** The `[auth]` section of docs/sign-in.md, for this provider. */
-export function authSection({ issuer }, audience = "accord") {
-  return `issuer = "${issuer}"
-jwks_url = "${issuer}/jwks"
-audience = "${audience}"
-name_claim = "name"
-web_client_id = "${CLIENT_ID}"
-authenticated = "write"
-managers = ["ada"]
-`;
-}
-
-/** Signs in from the page's sign-in view. */
-export async function signInAs(page, user) {
-  await page.getByRole("button", { name: "Sign in", exact: true }).click();
-  await page.locator("[name=login]").fill(user);
-  await page.locator("[name=password]").fill("any");
-  await page.getByRole("button", { name: "Sign-in" }).click();
-  await page.getByRole("button", { name: "Continue" }).click();
+  return provider.callback();
 }
