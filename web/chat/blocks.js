@@ -3,12 +3,8 @@
 import { html, redraw, repeat } from "../ui/draw.js";
 import { listDialog } from "../ui/list-dialog.js";
 import { personView } from "./person.js";
-import { readUsers } from "./user-pages.js";
 
 /** @import { Session } from "../session.js" */
-
-/** The cluster stores at most ten such pages for a user. */
-const PAGE = 1_000;
 
 export class Blocks {
   /** @type {Set<string> | undefined} Absent for a guest, and until an upgrade is finalized. */
@@ -28,14 +24,20 @@ export class Blocks {
 
   async refresh() {
     const turn = ++this.#latest;
-    /** @type {string[]} */
-    const users = [];
-    for (let hasMore = true; hasMore; ) {
-      const page = await readUsers(this.#session, "/api/me/blocks", PAGE, users.at(-1));
-      users.push(...page.map(({ username }) => username));
-      hasMore = page.length === PAGE;
-    }
-    if (turn === this.#latest) this.users = new Set(users);
+    const { client, names } = this.#session;
+    const users = new Set();
+    /** @type {string | undefined} */
+    let cursor;
+    // The cluster stores at most ten pages of blocks for a user.
+    do {
+      const page = await client.blockedUsers({ cursor });
+      for (const { username, display_name } of page.users) {
+        users.add(username);
+        names.learn(username, display_name);
+      }
+      cursor = page.next;
+    } while (cursor);
+    if (turn === this.#latest) this.users = users;
     redraw();
   }
 

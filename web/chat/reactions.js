@@ -14,7 +14,7 @@ import { UserPages } from "./user-pages.js";
 export function openReactionsDialog(room, { seq, reactions = [] }) {
   const { session, channel } = room;
   const { era } = channel.state;
-  /** @type {{key: string, path: string, pages: UserPages} | undefined} */
+  /** @type {{key: string, pages: UserPages} | undefined} */
   let chosen;
   const { attempt, focusTitle } = listDialog({
     title: "Reactions",
@@ -24,30 +24,25 @@ export function openReactionsDialog(room, { seq, reactions = [] }) {
 
   /** @param {string} key */
   async function choose(key) {
-    chosen = undefined;
-    // A browser would resolve these as path segments, and address the message itself.
-    if (key === "." || key === "..") throw new Error(`The page cannot list the reaction “${key}”. Use the API.`);
-    const path = `/api/servers/${channel.server}/channels/${channel.id}/messages/${seq}/reactions/${encodeURIComponent(key)}`;
-    chosen = { key, path, pages: new UserPages(session, path) };
+    chosen = { key, pages: new UserPages(session.names, (options) => channel.reactors(seq, key, options)) };
     await chosen.pages.load();
   }
 
   /** @param {string} username */
   async function remove(username) {
     if (!chosen) return;
-    const { key, path, pages } = chosen;
+    const { key, pages } = chosen;
     focusTitle();
     room.checkEra(era);
-    const query = new URLSearchParams({ username, ...(era && { era }) });
     if (username === session.username) await channel.react(seq, key, false);
-    else await session.client.request(`${path}?${query}`, { method: "DELETE" });
+    else await channel.removeReaction(seq, key, username);
     ({ reactions = [] } = await channel.get(seq));
     const next = reactions.find((reaction) => reaction.key === key) ?? reactions[0];
     if (next?.key === key) await pages.load();
     else if (next) await choose(next.key);
   }
 
-  /** @param {import("./user-pages.js").User} user */
+  /** @param {import("../../accord.js").UserInfo} user */
   function row({ username }) {
     const label = `Remove the reaction of ${session.names.label(username)}`;
     return html`

@@ -20,7 +20,10 @@ import { UserPages } from "./user-pages.js";
 export function openMembersDialog(app, server) {
   const { session } = app;
   const { client } = session;
-  const pages = new UserPages(session, `/api/servers/${server.id}/members`);
+  const pages = new UserPages(session.names, async (options) => {
+    const { members, next } = await client.serverMembers(server.id, options);
+    return { users: members, next };
+  });
   /** @type {import("../../accord.js").Invite[] | undefined} Absent unless the user manages the server. */
   let invites;
   const invite = html`
@@ -87,7 +90,7 @@ export function openMembersDialog(app, server) {
     });
   }
 
-  /** @param {import("./user-pages.js").User} member */
+  /** @param {import("../../accord.js").Member} member */
   function row({ username, allow, banned }) {
     const label = session.names.label(username);
     const buttons = [

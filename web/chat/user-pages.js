@@ -2,63 +2,50 @@
 
 import { html, nothing } from "../ui/draw.js";
 
-/** @typedef {{username: string, display_name?: string, allow?: string[], banned?: boolean}} User */
+/** @import { Member, PageOptions } from "../../accord.js" */
 
 const PAGE = 50;
 
-/**
- * @param {import("../session.js").Session} session
- * @param {string} path
- * @param {number} limit
- * @param {string} [after] The last user name of the page before.
- */
-export async function readUsers(session, path, limit, after) {
-  const query = session.listQuery(limit, "linearizable");
-  if (after) query.set("cursor", after);
-  /** @type {User[]} */
-  const users = await session.client.request(`${path}?${query}`);
-  for (const { username, display_name } of users) session.names.learn(username, display_name);
-  return users;
-}
-
 export class UserPages {
-  /** @type {User[] | undefined} The current page. */
+  /** @type {Member[] | undefined} The current page. */
   users;
-  #hasMore = false;
-  /** @type {string[]} The last user name of each page before the current one. */
+  /** @type {string | undefined} */
+  #next;
+  /** @type {string[]} The cursors of the pages after the first, up to the current one. */
   #cursors = [];
   #latest = 0;
-  #session;
-  #path;
+  #names;
+  #read;
 
   /**
-   * @param {import("../session.js").Session} session
-   * @param {string} path
+   * @param {import("../names.js").Names} names
+   * @param {(options: PageOptions) => Promise<{users: Member[], next?: string}>} read
    */
-  constructor(session, path) {
-    this.#session = session;
-    this.#path = path;
+  constructor(names, read) {
+    this.#names = names;
+    this.#read = read;
   }
 
   async load(cursors = this.#cursors) {
     const turn = ++this.#latest;
-    const users = await readUsers(this.#session, this.#path, PAGE + 1, cursors.at(-1));
+    const { users, next } = await this.#read({ limit: PAGE, cursor: cursors.at(-1) });
     if (turn !== this.#latest) return;
+    for (const { username, display_name } of users) this.#names.learn(username, display_name);
+    this.users = users;
     this.#cursors = cursors;
-    this.#hasMore = users.length > PAGE;
-    this.users = users.slice(0, PAGE);
+    this.#next = next;
   }
 
   /** @param {(action: () => Promise<unknown>) => unknown} attempt Runs the loading of a page, and draws it. */
   pagerView(attempt) {
-    const cursors = this.#cursors;
-    if (cursors.length === 0 && !this.#hasMore) return nothing;
+    const [cursors, cursor] = [this.#cursors, this.#next];
+    if (cursors.length === 0 && !cursor) return nothing;
     const previous = () => attempt(() => this.load(cursors.slice(0, -1)));
-    const next = () => this.#hasMore && attempt(() => this.load([...cursors, this.users?.at(-1)?.username ?? ""]));
+    const next = () => cursor && attempt(() => this.load([...cursors, cursor]));
     return html`
       <div class="row">
         <button class="small" aria-disabled=${cursors.length === 0} @click=${previous}>Previous</button>
-        <button class="small" aria-disabled=${!this.#hasMore} @click=${next}>Next</button>
+        <button class="small" aria-disabled=${!cursor} @click=${next}>Next</button>
       </div>`;
   }
 }
