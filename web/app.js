@@ -1,11 +1,13 @@
-// All state of a signed-in page, and what the address selects: `#/cluster`, `#/chat/SERVER/CHANNEL`,
-// a message of that channel, or an invitation.
+// All state of a signed-in page, and what the address selects: `#/cluster`, `#/inbox`, `#/search/SERVER`,
+// `#/chat/SERVER/CHANNEL`, a message of that channel, or an invitation.
 
 import { offerFocus } from "./chat/composer.js";
 import { Directory } from "./chat/directory.js";
+import { Inbox, unreadWeight } from "./chat/inbox.js";
 import { INVITE_PREFIX } from "./chat/invites.js";
 import { parseMessageLink, showLinked } from "./chat/links.js";
 import { Room } from "./chat/room.js";
+import { offerSearchFocus, ServerSearch } from "./chat/server-search.js";
 import { unsentTexts } from "./chat/unsent.js";
 import { Monitor } from "./cluster/monitor.js";
 import { Traffic } from "./cluster/traffic.js";
@@ -19,12 +21,16 @@ const ROOMS_MAX = 30;
 const MEMBERS_REFRESH_MS = 5_000;
 /** A burst of invitations causes one refresh of the lists. */
 const BURST_MS = 100;
+export const VIEW_TITLES = { chat: "Chat", invitation: "Invitation", inbox: "Inbox", search: "Search", cluster: "Cluster" };
 
 export class App {
   /** @type {Map<string, Room>} By the channel's id, the least recently visited first. */
   rooms = new Map();
   /** @type {Room | undefined} */
   room;
+  /** @type {ServerSearch | undefined} */
+  search;
+  #wasSearchShown = false;
   /** @type {Set<string> | undefined} The ids of the user's channels, once they are listed. */
   #own;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
@@ -42,6 +48,7 @@ export class App {
     this.session = new Session(site, identity);
     this.monitor = new Monitor(this.session);
     this.directory = new Directory(this.session, () => this.navigate());
+    this.inbox = new Inbox(this.session);
     this.traffic = new Traffic(this.session, this.directory, this.monitor);
     this.session.onFailover = () => {
       for (const room of this.rooms.values()) room.note("swap", this.session.failover);
@@ -56,25 +63,26 @@ export class App {
     this.navigate();
   }
 
-  get isClusterShown() {
-    return location.hash === "#/cluster";
-  }
-
-  get isInvitationShown() {
-    return location.hash.startsWith(INVITE_PREFIX);
+  /** @returns {keyof typeof VIEW_TITLES} */
+  get view() {
+    const { hash } = location;
+    if (hash === "#/cluster") return "cluster";
+    if (hash === "#/inbox") return "inbox";
+    if (hash.startsWith("#/search/")) return "search";
+    return hash.startsWith(INVITE_PREFIX) ? "invitation" : "chat";
   }
 
   /** Makes the state follow the address. What the address leaves out stays as it is, or is the first of its list. */
   navigate() {
-    const { directory, room: before } = this;
+    const { directory, view, room: before } = this;
     const selected = directory.isServerGone ? undefined : directory.server;
     const [server = selected ?? directory.servers?.[0]?.id, named] = location.hash.match(ID) ?? [];
     directory.select(server);
-    if (this.isClusterShown) {
+    this.inbox.show(view === "inbox");
+    this.#showSearch(view === "search");
+    if (view === "cluster") {
       this.monitor.start();
-    } else if (this.isInvitationShown) {
-      this.room = undefined;
-    } else {
+    } else if (view === "chat") {
       const current = before?.channel.server === server && !before?.isGone ? before?.channel : undefined;
       const channel = named ?? current?.id ?? directory.named[0]?.id;
       this.room = server && channel ? this.#enter(server, channel) : undefined;
@@ -83,7 +91,7 @@ export class App {
     directory.channel = this.room?.channel.id;
     for (const room of this.rooms.values()) {
       room.describe(directory.find(room.channel.id));
-      room.show(room === this.room && !this.isClusterShown);
+      room.show(room === this.room && view === "chat");
     }
     this.#updateTitle();
     redraw();
@@ -91,6 +99,15 @@ export class App {
     if (this.room === before) return;
     this.room?.members.refresh();
     requestAnimationFrame(offerFocus);
+  }
+
+  /** @param {import("./chat/server-search.js").Query | undefined} query `undefined` clears the results. */
+  find(query) {
+    this.search?.close();
+    this.search = query && new ServerSearch(this.session.client, query);
+    // The results are shown with the names of their channels.
+    if (query) this.directory.refresh();
+    redraw();
   }
 
   /**
@@ -112,13 +129,23 @@ export class App {
     // The user may have left the only channel that made this server visible.
     if (!directory.serverInfo && directory.channels?.length === 0) directory.select(undefined);
     this.room = undefined;
-    history.replaceState(null, "", this.isClusterShown ? "#/cluster" : "#/chat");
+    history.replaceState(null, "", this.view === "cluster" ? "#/cluster" : "#/chat");
     this.navigate();
   }
 
   close() {
     this.session.client.close();
     document.title = "Accord";
+  }
+
+  /** @param {boolean} isShown */
+  #showSearch(isShown) {
+    const isOpening = isShown && !this.#wasSearchShown;
+    const query = this.search?.query;
+    this.#wasSearchShown = isShown;
+    if (query && query.server !== this.directory.server) this.find(undefined);
+    else if (isOpening) this.find(query);
+    if (isOpening) requestAnimationFrame(offerSearchFocus);
   }
 
   /** Shows the message that the address names, and then takes it out of the address, so that the link works again. */
@@ -135,8 +162,8 @@ export class App {
 
   /** A hidden tab draws nothing, so its title is set directly. */
   #updateTitle() {
-    const unread = this.session.memberships.state.channels.reduce((sum, channel) => sum + channel.unread, 0);
-    const place = this.isClusterShown ? "Cluster" : this.room?.title;
+    const unread = this.session.memberships.state.channels.reduce((sum, channel) => sum + unreadWeight(channel), 0);
+    const place = this.view === "chat" ? this.room?.title : VIEW_TITLES[this.view];
     document.title = `${unread ? `(${unreadText(unread)}) ` : ""}${place ? `${place} · ` : ""}Accord`;
   }
 

@@ -1,8 +1,12 @@
 // What surrounds the chat and the cluster view: navigation, the user, and the state of the connection.
 
+import { VIEW_TITLES } from "./app.js";
 import { directoryView, goneView, welcomeView } from "./chat/directory-view.js";
+import { unreadWeight } from "./chat/inbox.js";
+import { inboxView } from "./chat/inbox-view.js";
 import { invitationView } from "./chat/invites.js";
 import { openPanel } from "./chat/navigation.js";
+import { serverSearchView } from "./chat/server-search.js";
 import { openChannelSettings } from "./chat/settings.js";
 import { chatView } from "./chat/view.js";
 import { clusterView } from "./cluster/view.js";
@@ -15,12 +19,15 @@ import { agentBadge, bar, iconButton, navLink, shell } from "./ui/parts.js";
 
 /** @param {App} app */
 export function appView(app) {
-  const { session, isClusterShown } = app;
+  const { session, view } = app;
+  const { serverInfo } = app.directory;
   const { cluster, docs } = session.site.settings;
   const sidebar = html`
     <ul>
-      ${navLink("#/chat", !isClusterShown, [icon("chat"), "Chat"])}
-      ${navLink("#/cluster", isClusterShown, [icon("cluster"), "Cluster"])}
+      ${navLink("#/chat", view === "chat", [icon("chat"), "Chat"])}
+      ${session.hasInbox ? navLink("#/inbox", view === "inbox", [icon("inbox"), "Inbox"]) : nothing}
+      ${session.hasInbox && serverInfo ? navLink(`#/search/${serverInfo.id}`, view === "search", [icon("search"), "Search"]) : nothing}
+      ${navLink("#/cluster", view === "cluster", [icon("cluster"), "Cluster"])}
       ${docs ? navLink(`${session.url}/docs`, false, [icon("code"), "API"]) : nothing}
     </ul>
     <div class="scroll">${directoryView(app)}</div>
@@ -35,9 +42,12 @@ export function appView(app) {
 
 /** @param {App} app */
 function content(app) {
-  if (app.isClusterShown) return clusterView(app);
-  if (app.isInvitationShown) return invitationView(app);
-  if (!app.room) return welcomeView(app);
+  const { view, directory } = app;
+  if (view === "cluster") return clusterView(app);
+  if (view === "invitation") return invitationView(app);
+  if (view === "inbox") return inboxView(app);
+  if (view === "search" && directory.server && !directory.isServerGone) return serverSearchView(app, directory.server);
+  if (view === "search" || !app.room) return welcomeView(app);
   if (app.room.isGone) return goneView(app, app.room);
   // Keyed, so that no field or scroll position passes from one channel to the next.
   return repeat(
@@ -49,15 +59,18 @@ function content(app) {
 
 /** @param {App} app */
 function top(app) {
-  const { session, room, directory, isClusterShown } = app;
+  const { session, room, directory, view } = app;
   const { node } = session.client.state;
   const connection = node
     ? html`<span class="badge dot good connected"><span>Connected to node ${node.id}</span></span>`
     : html`<span class="badge warn">Connecting…</span>`;
   const hasUnread = session.memberships.state.channels.some(
-    ({ id, unread }) => unread > 0 && !app.rooms.get(id)?.isShown,
+    (item) => unreadWeight(item) > 0 && !app.rooms.get(item.id)?.isShown,
   );
-  if (isClusterShown || !room || room.isGone) return bar(isClusterShown ? "Cluster" : "Chat", connection, hasUnread);
+  if (view === "search" && directory.serverInfo) {
+    return bar(html`Search <bdi>${directory.serverInfo.name}</bdi>`, connection, hasUnread);
+  }
+  if (view !== "chat" || !room || room.isGone) return bar(VIEW_TITLES[view], connection, hasUnread);
   const details = html`
     <button class="quiet square opens-details" popovertarget="details" aria-label="Details">${icon("panel")}</button>`;
   const { info } = room;

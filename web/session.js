@@ -27,8 +27,11 @@ export class Session {
   blocks = new Blocks(this);
   /** Whether the cluster has members, read marks and direct conversations for this user. */
   hasMemberships = false;
+  /** Whether it also has the inbox, mentions and the search in a server, which need a finalized upgrade. */
+  hasInbox = false;
   /** @type {number | undefined} */
   #lostAt;
+  #isProbeDue = false;
   #ended = new AbortController();
 
   /**
@@ -44,6 +47,7 @@ export class Session {
     this.memberships = this.client.memberships();
     this.memberships.on("state", ({ status }) => {
       this.hasMemberships ||= status === "ready";
+      if (status === "ready" && this.#isProbeDue && !this.hasInbox) this.#probeInbox();
     });
     site.onNode = () => this.client.setNodes([this.url, ...site.urls.values()]);
   }
@@ -143,6 +147,13 @@ export class Session {
     throw new AccordError(problem.message ?? `The node answered ${response.status}.`, response.status);
   }
 
+  /** Runs once per connection, until it succeeds. */
+  async #probeInbox() {
+    this.#isProbeDue = false;
+    if (await this.client.inbox({ limit: 1 }).catch(() => undefined)) this.hasInbox = true;
+    redraw();
+  }
+
   /** @param {import("../accord.js").ConnectionState} state */
   #changed({ status, node, previous, code, reason }) {
     if (status === "closed") this.#ended.abort();
@@ -154,6 +165,7 @@ export class Session {
     }
     // No frame announces a block. A failure keeps the old list.
     if (!this.identity.username) this.blocks.refresh().catch(() => {});
+    this.#isProbeDue = true;
     const took = duration(performance.now() - (this.#lostAt ?? 0));
     this.#lostAt = undefined;
     // Without a majority the client tries all nodes again and again, and comes back to the same one.

@@ -1,4 +1,5 @@
-// Writing: Enter sends, Shift+Enter breaks the line, Up edits the last message, a slash offers the agents' commands.
+// Writing: Enter sends, Shift+Enter breaks the line, Up edits the last message, a slash offers the agents' commands,
+// and an @ offers users.
 
 import { drawKeystroke, drawNow, html, nothing, submitted, typed } from "../ui/draw.js";
 import { minute } from "../ui/format.js";
@@ -7,6 +8,7 @@ import { failure, isSubmitKey, isTouch } from "../ui/parts.js";
 import { prompt } from "../ui/prompt.js";
 import { isEditable, startEdit } from "./edit.js";
 import { blockNotice } from "./members-view.js";
+import { completeMention } from "./mentions.js";
 import { showNewest, uncoverChannel } from "./navigation.js";
 import { cancelReply, replyTargetView } from "./reply.js";
 import { findIn, scrollToEnd } from "./scroll.js";
@@ -117,6 +119,11 @@ function editor(room, placeholder, thread) {
       event.preventDefault();
       return cancelReply(room, thread);
     }
+    const [completion] = event.key === "Tab" && !event.shiftKey ? mentionSuggestions(room, draft) : [];
+    if (completion) {
+      event.preventDefault();
+      return setDraft(room, completion.draft, thread);
+    }
     const own = event.key === "ArrowUp" && !draft && lastEditable(room, thread);
     if (!own && !isSubmitKey(event)) return;
     event.preventDefault();
@@ -152,14 +159,28 @@ function lastEditable(room, thread) {
  */
 function suggestions(room, thread) {
   const draft = room.draft(thread);
-  const buttons = room.agents.commands
+  const commands = room.agents.commands
     .filter(({ name }) => draft && name.startsWith(draft))
-    .map(
-      ({ name, description }) => html`
-      <button class="small" title=${description || nothing} @click=${() => setDraft(room, `${name} `, thread)}>${name}</button>`,
-    );
+    .map((command) => ({ ...command, draft: `${command.name} ` }));
+  const [label, offers] = commands.length > 0 ? ["Commands", commands] : ["Mentions", mentionSuggestions(room, draft)];
+  const buttons = offers.map(
+    ({ name, description, draft }) => html`
+    <button class="small" title=${description || nothing} @click=${() => setDraft(room, draft, thread)}>
+      <bdi class="clip">${name}</bdi>
+    </button>`,
+  );
   if (buttons.length === 0) return nothing;
-  return html`<div class="commands row wrap" role="group" aria-label="Commands">${buttons}</div>`;
+  return html`<div class="commands row wrap" role="group" aria-label=${label}>${buttons}</div>`;
+}
+
+/**
+ * Offers the channel's members, because only they have it in their inbox.
+ * @param {Room} room
+ * @param {string} draft
+ */
+function mentionSuggestions({ session, members, info }, draft) {
+  const others = (info?.users ?? members.users ?? []).filter((user) => user !== session.username);
+  return session.hasInbox ? completeMention(draft, session.names, others) : [];
 }
 
 /** @param {readonly string[]} users */

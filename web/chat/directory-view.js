@@ -7,6 +7,8 @@ import { agentBadge, avatar, failure, focusMain, iconButton, navLink, unreadBadg
 import { formDialog } from "../ui/prompt.js";
 import { openAgentsDialog } from "./agents-dialog.js";
 import { LISTED_MAX } from "./directory.js";
+import { unreadWeight } from "./inbox.js";
+import { unreadSigns } from "./inbox-view.js";
 import { peopleField } from "./people-field.js";
 import { openMembersDialog } from "./server-members.js";
 import { membersOnlyField, openServerSettings } from "./settings.js";
@@ -22,8 +24,8 @@ export function directoryView(app) {
   const settings = serverInfo && iconButton("settings", "Server settings", () => openServerSettings(app, serverInfo));
   /** @type {Map<string, number>} */
   const unreadByServer = new Map();
-  for (const { server_id, unread } of session.memberships.state.channels) {
-    unreadByServer.set(server_id, (unreadByServer.get(server_id) ?? 0) + unread);
+  for (const item of session.memberships.state.channels) {
+    unreadByServer.set(item.server_id, (unreadByServer.get(item.server_id) ?? 0) + unreadWeight(item));
   }
   const serverLinks = servers.map(
     ({ id, name, topic }) => html`
@@ -60,7 +62,7 @@ export function directoryView(app) {
 function channelLink({ session, rooms }, channel) {
   const { id, server_id, users, agent } = channel;
   const room = rooms.get(id);
-  const unread = session.memberships.get(id)?.unread ?? room?.missed ?? 0;
+  const counts = session.memberships.get(id) ?? { unread: room?.missed ?? 0 };
   const name = session.nameOf(channel);
   const others = users?.filter((user) => user !== session.username).join(", ");
   const sign = users ? avatar(name, agent || others || session.username) : icon(channel.private ? "lock" : "hash");
@@ -68,7 +70,7 @@ function channelLink({ session, rooms }, channel) {
   const label = html`
     ${sign}<span class="grow clip" title=${others || nothing}>${name}</span>
     ${agent ? agentBadge() : nothing}
-    ${channel.private && !users ? html`<span class="unseen">private</span>` : nothing}${unreadBadge(unread)}
+    ${channel.private && !users ? html`<span class="unseen">private</span>` : nothing}${unreadSigns(counts)}
     ${unsentTexts.hasDraft(id) && !room?.isShown ? draft : nothing}`;
   return navLink(`#/chat/${server_id}/${id}`, room?.isShown ?? false, label);
 }
@@ -135,7 +137,7 @@ function firstStep(app) {
   const start = () =>
     session.attempt(async () => {
       const { server_id, id } = await directory.playground("general");
-      if (!app.isClusterShown) go(`${server_id}/${id}`);
+      if (app.view === "chat") go(`${server_id}/${id}`);
     });
   return html`
     <img src="/web/icon.svg" alt="" width="52" height="52">

@@ -23,11 +23,20 @@ export function parseMessageLink(hash) {
 }
 
 /**
+ * @param {string} server
+ * @param {string} channel
+ * @param {Message} message
+ */
+export function messagePath(server, channel, { seq, id }) {
+  return `#/chat/${server}/${channel}/${seq}-${id.slice(-CHECK_CHARS)}`;
+}
+
+/**
  * @param {Room} room
  * @param {Message} message
  */
-export async function copyMessageLink({ channel, session }, { seq, id }) {
-  const link = `${location.origin}/#/chat/${channel.server}/${channel.id}/${seq}-${id.slice(-CHECK_CHARS)}`;
+export async function copyMessageLink({ channel, session }, message) {
+  const link = `${location.origin}/${messagePath(channel.server, channel.id, message)}`;
   if (await copyText("Link to the message", link)) session.announce("The link was copied.");
 }
 

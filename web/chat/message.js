@@ -56,16 +56,19 @@ export function entryView(room, entry, { isFirst, state, isTarget, isQuestion, a
   const edited = agent
     ? nothing
     : edited_at && html`<small class="edited" title="Edited ${moment(edited_at)}"> (edited)</small>`;
+  const isMention = !entry.deleted && entry.mentions?.includes(room.session.username);
   const body = html`
     <div class="row wrap"><div class="text markdown ${streaming ? "growing" : ""}" dir="auto">${text}${edited}</div>${state}</div>`;
   return html`
-    <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""} ${isQuestion ? "question" : ""}"
+    <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""} ${isQuestion ? "question" : ""}
+      ${isMention ? "mention" : ""}"
       data-seq=${seq ?? nothing} tabindex=${seq ? -1 : nothing}>
       ${isFirst ? avatar(author, username) : nothing}
       <div class=${isFirst ? "row" : "unseen"}>
         <strong class="clip" title=${username}>${author}</strong>
         ${agent ? agentBadge() : nothing}
         <time>${time(timestamp)}</time>
+        ${isMention ? html`<span class="unseen">mentions you</span>` : nothing}
       </div>
       ${above.filter(Boolean)}${editor ?? body}${data}${below}
     </article>`;
@@ -112,7 +115,7 @@ function dataView(data) {
 }
 
 /**
- * @param {Room} room
+ * @param {Pick<Room, "session">} room
  * @param {Pick<Message, "username" | "message" | "deleted">} quoted
  */
 export function quote({ session }, quoted) {

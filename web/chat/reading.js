@@ -94,6 +94,10 @@ export class Reading {
     const room = this.#room;
     if (room.session.memberships.state.status === "loading" && !room.membership) return false;
     this.#isOpening = false;
+    if (room.membership?.marked_unread) {
+      // After a failure, the mark stays until the next visit.
+      room.session.client.updateMembership(room.channel.id, { marked_unread: false }).catch(() => {});
+    }
     const hasMark = room.membership || this.#seen > 0;
     if (!hasMark || this.#mark >= room.head) return false;
     this.line = this.#mark;

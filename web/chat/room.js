@@ -9,6 +9,7 @@ import { Excerpt } from "./excerpt.js";
 import { Jobs } from "./jobs.js";
 import { Keys } from "./keys.js";
 import { Members } from "./members.js";
+import { findMentions } from "./mentions.js";
 import { Reading } from "./reading.js";
 import { Search } from "./search.js";
 import { unsentTexts } from "./unsent.js";
@@ -258,8 +259,10 @@ export class Room {
     this.members.joinOnPost();
     const replyTo = this.replyTarget(thread)?.id;
     this.clearReplyTarget(thread);
+    const users = this.session.hasInbox ? findMentions(text, this.session.names) : [];
+    const mentions = users.length > 0 ? users : undefined;
     try {
-      const { id, hint } = await this.channel.send(text, { thread, replyTo });
+      const { id, hint } = await this.channel.send(text, { thread, replyTo, mentions });
       const ms = performance.now() - began;
       this.timings = new Map([...this.timings.set(id, ms)].slice(-KEPT_MAX));
       this.#onAcknowledged(ms);

@@ -1,18 +1,16 @@
 // The search panel.
 
-import { drawNow, html, nothing, repeat, submitted } from "../ui/draw.js";
+import { drawNow, guard, html, nothing, repeat, submitted } from "../ui/draw.js";
 import { counted, minute } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { failure } from "../ui/parts.js";
 import { jumpTo } from "./navigation.js";
+import { snippet } from "./snippet.js";
 
 /** @import { Message } from "../../accord.js" */
 /** @import { Room } from "./room.js" */
 /** @import { Search } from "./search.js" */
-
-/** A result shows this much text, starting a little before the first match. */
-const SNIPPET_CHARS = 200;
-const LEAD_CHARS = 40;
+/** @typedef {{isRunning: boolean, error: string, results: Message[], next?: unknown}} Progress */
 
 /** @param {Room} room */
 export function searchView(room) {
@@ -29,8 +27,8 @@ export function searchView(room) {
     </div>`;
 }
 
-/** @param {Search} search */
-function summary({ isRunning, error, results, next }) {
+/** @param {Progress} search */
+export function summary({ isRunning, error, results, next }) {
   if (isRunning) return "Searching…";
   if (results.length > 0) return `${counted(results.length, "result")}${next ? " so far" : ""}, newest first`;
   if (error) return "";
@@ -42,8 +40,6 @@ function summary({ isRunning, error, results, next }) {
  * @param {Search} search
  */
 function results(room, search) {
-  const words = search.query.split(/\s+/).map((word) => word.replace(/[\\^$.*+?()[\]{}|/]/g, "\\$&"));
-  const pattern = new RegExp(`(${words.join("|")})`, "iu");
   /** @param {Message} message */
   const row = (message) => html`
     <li><button class="result" aria-current=${message.seq === room.target} @click=${() => jumpTo(room, message)}>
@@ -52,38 +48,36 @@ function results(room, search) {
         <time>${minute(message.timestamp)}</time>
         ${message.thread ? html`${icon("chat")}<span class="unseen">in a thread</span>` : nothing}
       </span>
-      <span class="snippet" dir="auto">${snippet(message.message, pattern)}</span>
+      ${snippetView(room.session, message, search.query)}
     </button></li>`;
-  const more = html`
-    <button class="small" aria-disabled=${search.isRunning} @click=${() => loadMore(search)}>
-      Search older messages
-    </button>`;
   return html`
     <ul aria-label="Results">${repeat(search.results, ({ id }) => id, row)}</ul>
-    ${failure(search.error)}${search.next ? more : nothing}`;
-}
-
-/** @param {Search} search */
-async function loadMore(search) {
-  const known = search.results.length;
-  await search.loadMore();
-  drawNow();
-  if (!document.activeElement?.matches("body, .results > button")) return;
-  const buttons = /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll(".results button"));
-  (buttons[known] ?? buttons[known - 1])?.focus();
+    ${failure(search.error)}${moreButton(search)}`;
 }
 
 /**
- * @param {string} text
- * @param {RegExp} pattern Has one group, which is the whole match.
+ * @param {import("../session.js").Session} session
+ * @param {Message} message
+ * @param {string} query
  */
-function snippet(text, pattern) {
-  const start = Math.max(text.search(pattern) - LEAD_CHARS, 0);
-  const end = start + SNIPPET_CHARS;
-  const parts = text
-    .slice(start, end)
-    .replace(/\p{Surrogate}/gu, "")
-    .split(pattern)
-    .map((part, index) => (index % 2 ? html`<mark>${part}</mark>` : part));
-  return [start > 0 ? "…" : "", parts, end < text.length ? "…" : ""];
+export function snippetView({ blocks }, message, query) {
+  if (blocks.has(message)) return html`<em class="snippet muted">Message from a blocked user</em>`;
+  const parts = guard([message.message, query], () =>
+    snippet(message.message, query).map((part, index) => (index % 2 ? html`<mark>${part}</mark>` : part)),
+  );
+  return html`<span class="snippet" dir="auto">${parts}</span>`;
+}
+
+/** @param {Progress & {loadMore(): Promise<void>}} search */
+export function moreButton(search) {
+  const loadMore = async () => {
+    const known = document.querySelectorAll(".result").length;
+    await search.loadMore();
+    drawNow();
+    if (!document.activeElement?.matches("body, .more")) return;
+    const rows = /** @type {NodeListOf<HTMLElement>} */ (document.querySelectorAll(".result, .more"));
+    (rows[known] ?? rows[known - 1])?.focus();
+  };
+  if (!search.next) return nothing;
+  return html`<button class="small more" aria-disabled=${search.isRunning} @click=${loadMore}>Search older messages</button>`;
 }
