@@ -48,7 +48,7 @@ function browseAs(user, options, url, body) {
   });
 }
 
-test("an invited person joins, stays signed in through an expiry and a node kill, is removed, and sees nothing", () =>
+test("an invited person joins, is mentioned, searches, outlasts an expiry and a node kill, and is removed", () =>
   browse(browser, team.urls[0], async (ada) => {
     await signInAs(ada, "ada");
     await click(ada, "New server");
@@ -89,7 +89,18 @@ test("an invited person joins, stays signed in through an expiry and a node kill
       const direct = new URL(ada.url()).hash;
       await follow(bea, /ADA/);
       await see(committed(bea), "secret aside");
-      await follow(bea, "general");
+
+      await follow(bea, "Inbox");
+      await follow(ada, "general");
+      await see(list(ada, "Members"), "BEA");
+      await say(ada, "secret question for @BEA");
+      await see(list(bea, "Conversations"), "1 mention");
+      await follow(bea, "Search");
+      await bea.getByLabel("Search words").fill("secret");
+      await click(bea, "Search");
+      await see(bea, "4 results");
+      await follow(bea, "secret question");
+      await see(bea.locator(".mention"), "secret question");
 
       await until("the first token to expire", async () => {
         const response = await fetch(`${team.urls[0]}/api/servers`, { headers: { authorization } });
@@ -98,7 +109,6 @@ test("an invited person joins, stays signed in through an expiry and a node kill
       await say(bea, "secret after the expiry");
       await team.node(3).kill();
       await say(bea, "secret after the kill");
-      await follow(ada, "general");
       await see(committed(ada), "secret after the kill");
 
       await click(ada, "Server members");
@@ -116,6 +126,9 @@ test("an invited person joins, stays signed in through an expiry and a node kill
         await bea.getByRole("button", { name: "Continue" }).waitFor();
         await assertBlank();
       }
+      await follow(bea, "Inbox");
+      await see(bea, "your direct messages appear here");
+      await assertBlank();
       await bea.goto(link.replace(team.urls[0], team.urls[2]));
       await click(bea, "Accept invitation");
       await see(bea.getByRole("alert"), /used/);
