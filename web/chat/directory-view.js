@@ -88,15 +88,15 @@ export function goneView(app, room) {
   const texts = [...unsent.refused.map(({ pending }) => pending.message), ...unsent.drafts.values()];
   /** @type {[unknown, string]} */
   let [title, detail] = ["No such channel", "It was deleted or is private, or the link is wrong."];
-  if (info && app.directory.isServerGone) {
+  if (info?.private && !info.direct) {
+    title = html`You no longer have access to #<bdi>${info.name}</bdi>`;
+    detail = "You are no longer a member, or the channel was deleted.";
+  } else if (info && app.directory.isServerGone) {
     [title, detail] = ["You no longer have access to this server", "You are no longer a member, or it was deleted."];
   } else if (room.channel.state.error?.status === 403) {
     [title, detail] = ["You have no access to this channel", "Ask one of the server's managers for an invitation."];
   } else if (info?.direct) [title, detail] = ["This conversation was deleted", "Its messages were deleted with it."];
-  else if (info?.private) {
-    title = html`You no longer have access to #<bdi>${info.name}</bdi>`;
-    detail = "You are no longer a member, or the channel was deleted.";
-  } else if (info) [title, detail] = [html`#<bdi>${info.name}</bdi> was deleted`, "Its messages were deleted with it."];
+  else if (info) [title, detail] = [html`#<bdi>${info.name}</bdi> was deleted`, "Its messages were deleted with it."];
   const kept = html`<div class="unsent stack"><h3 class="caption">Your unsent text</h3>${texts.map((text) => html`<pre>${text}</pre>`)}</div>`;
   return html`
     <div class="scroll"><div class="welcome stack">

@@ -108,7 +108,8 @@ export class Directory {
     if (servers.status === "fulfilled") this.servers = servers.value;
     if (channels.status === "fulfilled") this.channels = channels.value;
     this.#unlisted = unlisted.status === "fulfilled" ? unlisted.value : undefined;
-    this.isServerGone = channels.status === "rejected" && [403, 404].includes(channels.reason.status);
+    this.isServerGone =
+      channels.status === "rejected" ? [403, 404].includes(channels.reason.status) : this.#isServerHidden;
     if (this.isServerGone) this.channels = [];
     const error = [servers, channels].find((result) => result.status === "rejected")?.reason;
     this.error = reason(error ?? "");
@@ -131,6 +132,11 @@ export class Directory {
       (await this.#client.createChannel(server.id, name, { key: `playground-${name}` }));
     await this.refresh("linearizable");
     return channel;
+  }
+
+  /** A server that does not admit the user is not listed, and its list of channels is empty. */
+  get #isServerHidden() {
+    return !this.serverInfo && Number(this.servers?.length) < LISTED_MAX && this.channels?.length === 0;
   }
 
   get #own() {
