@@ -12,7 +12,6 @@ import {
   browse,
   click,
   committed,
-  DESKTOP,
   follow,
   gone,
   inspect,
@@ -118,7 +117,7 @@ test("an invited person joins, stays signed in through an expiry and a node kill
       }
       await bea.goto(link.replace(team.urls[0], team.urls[2]));
       await click(bea, "Accept invitation");
-      await see(bea.getByRole("alert"), /used/);
+      await see(bea.getByRole("alert"), "number of uses");
       await assertBlank();
     });
   }));
@@ -180,9 +179,9 @@ test("a block folds a user's messages, and holds in a new window until it is lif
     await see(message(page, 2), "Message from a blocked user");
     await click(message(page, 1), "Show");
     await see(message(page, 1), "unwanted");
-    await inspect(page, "folded", [DESKTOP]);
+    await inspect(page, "folded");
     await click(page, "Blocked users");
-    await inspect(page, "blocks", [DESKTOP]);
+    await inspect(page, "blocks");
     await click(page, "Unblock eve");
     await see(message(page, 2), "more of it");
     assert.equal(await openDirect(), 200);
