@@ -21,7 +21,13 @@ const ROOMS_MAX = 30;
 const MEMBERS_REFRESH_MS = 5_000;
 /** A burst of invitations causes one refresh of the lists. */
 const BURST_MS = 100;
-export const VIEW_TITLES = { chat: "Chat", invitation: "Invitation", inbox: "Inbox", search: "Search", cluster: "Cluster" };
+export const VIEW_TITLES = {
+  chat: "Chat",
+  invitation: "Invitation",
+  inbox: "Inbox",
+  search: "Search",
+  cluster: "Cluster",
+};
 
 export class App {
   /** @type {Map<string, Room>} By the channel's id, the least recently visited first. */

@@ -84,6 +84,10 @@ function menu(session, { id, muted, marked_unread }) {
   const update = (change) => () => session.attempt(() => session.client.updateMembership(id, change));
   return [
     menuItem("mute", muted ? "Unmute" : "Mute", update({ muted: !muted })),
-    menuItem("inbox", marked_unread ? "Remove the unread mark" : "Mark as unread", update({ marked_unread: !marked_unread })),
+    menuItem(
+      "inbox",
+      marked_unread ? "Remove the unread mark" : "Mark as unread",
+      update({ marked_unread: !marked_unread }),
+    ),
   ];
 }

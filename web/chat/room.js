@@ -259,8 +259,7 @@ export class Room {
     this.members.joinOnPost();
     const replyTo = this.replyTarget(thread)?.id;
     this.clearReplyTarget(thread);
-    const users = this.session.hasInbox ? findMentions(text, this.session.names) : [];
-    const mentions = users.length > 0 ? users : undefined;
+    const mentions = this.session.hasInbox ? findMentions(text, this.session.names) : [];
     try {
       const { id, hint } = await this.channel.send(text, { thread, replyTo, mentions });
       const ms = performance.now() - began;

@@ -77,7 +77,8 @@ export function serverSearchView(app, server) {
     app.find(words || author ? { server, words, author } : undefined);
   };
   // The user may have lost a channel since the search.
-  const results = search?.results.filter(({ channel }) => channels.length >= LISTED_MAX || directory.find(channel)) ?? [];
+  const results =
+    search?.results.filter(({ channel }) => channels.length >= LISTED_MAX || directory.find(channel)) ?? [];
   const rows = repeat(
     results,
     ({ channel, seq }) => `${channel}/${seq}`,

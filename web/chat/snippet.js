@@ -11,7 +11,9 @@ const LEAD_CHARS = 40;
  */
 export function snippet(text, query) {
   const words = fold(query.normalize()).split(/\s+/).filter(Boolean);
-  const patterns = words.map((word) => word.replace(/./gsu, (char) => `\\u{${char.codePointAt(0)?.toString(16)}}\\p{M}*`));
+  const patterns = words.map((word) =>
+    word.replace(/./gsu, (char) => `\\u{${char.codePointAt(0)?.toString(16)}}\\p{M}*`),
+  );
   const pattern = new RegExp(`(${patterns.join("|") || "(?!)"})`, "iu");
   const folded = fold(text);
   const start = Math.max(folded.search(pattern) - LEAD_CHARS, 0);
