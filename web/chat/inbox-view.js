@@ -1,7 +1,7 @@
 // The inbox: each conversation with its last message, its unread messages and mentions, and a menu.
 
 import { html, nothing, repeat } from "../ui/draw.js";
-import { counted, minute, number } from "../ui/format.js";
+import { counted, isSameDay, minute, number, time } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { menuItem, openMenu } from "../ui/menu.js";
 import { failure, unreadBadge } from "../ui/parts.js";
@@ -68,11 +68,16 @@ function row(app, item) {
           ${mentions ? mentionBadge : nothing}${unreadSigns(item)}
         </span>
         <span class="row">
-          ${last_message ? [quote(app, last_message), html`<time>${minute(last_message.timestamp)}</time>`] : nothing}
+          ${last_message ? [quote(app, last_message), html`<time>${when(last_message.timestamp)}</time>`] : nothing}
         </span>
       </a>
       <button class="quiet square" aria-label="Actions for ${name}" aria-haspopup="dialog" @click=${open}>${icon("more")}</button>
     </li>`;
+}
+
+/** @param {number} timestamp */
+function when(timestamp) {
+  return isSameDay(timestamp, Date.now()) ? time(timestamp) : minute(timestamp);
 }
 
 /**
