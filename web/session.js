@@ -1,13 +1,14 @@
 // One user's connection, and what the page has to tell that user about it.
 
 import { Accord, AccordError } from "../accord.js";
+import { Blocks } from "./chat/blocks.js";
 import { Names } from "./names.js";
 import { pollWhileUsed } from "./polling.js";
 import { redraw } from "./ui/draw.js";
 import { duration, reason } from "./ui/format.js";
 import { storage } from "./ui/storage.js";
 
-/** @typedef {{username?: string, token?: string, cookie?: boolean}} Identity */
+/** @typedef {{username?: string, token?: string | (() => Promise<string>), cookie?: boolean}} Identity */
 
 const GOING_AWAY = 1001;
 /** A failover is over sooner, and should not flash a warning. */
@@ -23,10 +24,14 @@ export class Session {
   failover = "";
   onFailover = () => {};
   names = new Names();
+  blocks = new Blocks(this);
   /** Whether the cluster has members, read marks and direct conversations for this user. */
   hasMemberships = false;
+  /** Whether it also has the inbox, mentions and the search in a server, which need a finalized upgrade. */
+  hasInbox = false;
   /** @type {number | undefined} */
   #lostAt;
+  #isProbeDue = false;
   #ended = new AbortController();
 
   /**
@@ -42,6 +47,7 @@ export class Session {
     this.memberships = this.client.memberships();
     this.memberships.on("state", ({ status }) => {
       this.hasMemberships ||= status === "ready";
+      if (status === "ready" && this.#isProbeDue && !this.hasInbox) this.#probeInbox();
     });
     site.onNode = () => this.client.setNodes([this.url, ...site.urls.values()]);
   }
@@ -56,6 +62,10 @@ export class Session {
 
   get hasOutage() {
     return this.#lostAt !== undefined && performance.now() - this.#lostAt >= OUTAGE_MS;
+  }
+
+  get usesProvider() {
+    return typeof this.identity.token === "function";
   }
 
   get isReadOnly() {
@@ -129,12 +139,19 @@ export class Session {
    * @param {string} url
    */
   async fetch(url, method = "GET") {
-    const { token } = this.identity;
+    const token = this.usesProvider ? await this.site.provider?.token() : this.identity.token;
     const headers = token ? { Authorization: `Bearer ${token}` } : undefined;
     const response = await fetch(url, { method, headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
     if (response.ok) return response;
     const problem = await response.json().catch(() => ({}));
     throw new AccordError(problem.message ?? `The node answered ${response.status}.`, response.status);
+  }
+
+  /** Runs once per connection, until it succeeds. */
+  async #probeInbox() {
+    this.#isProbeDue = false;
+    if (await this.client.inbox({ limit: 1 }).catch(() => undefined)) this.hasInbox = true;
+    redraw();
   }
 
   /** @param {import("../accord.js").ConnectionState} state */
@@ -146,6 +163,9 @@ export class Session {
       setTimeout(redraw, OUTAGE_MS);
       return;
     }
+    // No frame announces a block. A failure keeps the old list.
+    if (!this.identity.username) this.blocks.refresh().catch(() => {});
+    this.#isProbeDue = true;
     const took = duration(performance.now() - (this.#lostAt ?? 0));
     this.#lostAt = undefined;
     // Without a majority the client tries all nodes again and again, and comes back to the same one.

@@ -4,11 +4,14 @@ import { html, nothing, repeat, typed } from "../ui/draw.js";
 import { number } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { agentBadge, avatar, failure, focusMain, iconButton, navLink, unreadBadge } from "../ui/parts.js";
-import { formDialog, prompt } from "../ui/prompt.js";
+import { formDialog } from "../ui/prompt.js";
 import { openAgentsDialog } from "./agents-dialog.js";
 import { LISTED_MAX } from "./directory.js";
+import { unreadWeight } from "./inbox.js";
+import { unreadSigns } from "./inbox-view.js";
 import { peopleField } from "./people-field.js";
-import { openServerSettings } from "./settings.js";
+import { openMembersDialog } from "./server-members.js";
+import { membersOnlyField, openServerSettings } from "./settings.js";
 import { unsentTexts } from "./unsent.js";
 
 /** @import { ChannelInfo } from "../../accord.js" */
@@ -21,8 +24,8 @@ export function directoryView(app) {
   const settings = serverInfo && iconButton("settings", "Server settings", () => openServerSettings(app, serverInfo));
   /** @type {Map<string, number>} */
   const unreadByServer = new Map();
-  for (const { server_id, unread } of session.memberships.state.channels) {
-    unreadByServer.set(server_id, (unreadByServer.get(server_id) ?? 0) + unread);
+  for (const item of session.memberships.state.channels) {
+    unreadByServer.set(item.server_id, (unreadByServer.get(item.server_id) ?? 0) + unreadWeight(item));
   }
   const serverLinks = servers.map(
     ({ id, name, topic }) => html`
@@ -32,6 +35,9 @@ export function directoryView(app) {
     </a></li>`,
   );
   const serverList = list(app, "Servers", serverLinks, [
+    serverInfo && session.site.settings.tokens
+      ? iconButton("people", "Server members", () => openMembersDialog(app, serverInfo))
+      : nothing,
     serverInfo && iconButton("agent", "Agents", () => openAgentsDialog(app, serverInfo.id)),
     settings,
     iconButton("plus", "New server", () => newServer(app)),
@@ -56,7 +62,7 @@ export function directoryView(app) {
 function channelLink({ session, rooms }, channel) {
   const { id, server_id, users, agent } = channel;
   const room = rooms.get(id);
-  const unread = session.memberships.get(id)?.unread ?? room?.missed ?? 0;
+  const counts = session.memberships.get(id) ?? { unread: room?.missed ?? 0 };
   const name = session.nameOf(channel);
   const others = users?.filter((user) => user !== session.username).join(", ");
   const sign = users ? avatar(name, agent || others || session.username) : icon(channel.private ? "lock" : "hash");
@@ -64,7 +70,7 @@ function channelLink({ session, rooms }, channel) {
   const label = html`
     ${sign}<span class="grow clip" title=${others || nothing}>${name}</span>
     ${agent ? agentBadge() : nothing}
-    ${channel.private && !users ? html`<span class="unseen">private</span>` : nothing}${unreadBadge(unread)}
+    ${channel.private && !users ? html`<span class="unseen">private</span>` : nothing}${unreadSigns(counts)}
     ${unsentTexts.hasDraft(id) && !room?.isShown ? draft : nothing}`;
   return navLink(`#/chat/${server_id}/${id}`, room?.isShown ?? false, label);
 }
@@ -84,11 +90,15 @@ export function goneView(app, room) {
   const texts = [...unsent.refused.map(({ pending }) => pending.message), ...unsent.drafts.values()];
   /** @type {[unknown, string]} */
   let [title, detail] = ["No such channel", "It was deleted or is private, or the link is wrong."];
-  if (info?.direct) [title, detail] = ["This conversation was deleted", "Its messages were deleted with it."];
-  else if (info?.private) {
+  if (info?.private && !info.direct) {
     title = html`You no longer have access to #<bdi>${info.name}</bdi>`;
     detail = "You are no longer a member, or the channel was deleted.";
-  } else if (info) [title, detail] = [html`#<bdi>${info.name}</bdi> was deleted`, "Its messages were deleted with it."];
+  } else if (info && app.directory.isServerGone) {
+    [title, detail] = ["You no longer have access to this server", "You are no longer a member, or it was deleted."];
+  } else if (room.channel.state.error?.status === 403) {
+    [title, detail] = ["You have no access to this channel", "Ask one of the server's managers for an invitation."];
+  } else if (info?.direct) [title, detail] = ["This conversation was deleted", "Its messages were deleted with it."];
+  else if (info) [title, detail] = [html`#<bdi>${info.name}</bdi> was deleted`, "Its messages were deleted with it."];
   const kept = html`<div class="unsent stack"><h3 class="caption">Your unsent text</h3>${texts.map((text) => html`<pre>${text}</pre>`)}</div>`;
   return html`
     <div class="scroll"><div class="welcome stack">
@@ -113,7 +123,8 @@ function gone(app, title, detail) {
 function firstStep(app) {
   const { session, directory } = app;
   const { servers, server, channels, error } = directory;
-  if (directory.isServerGone) return gone(app, "No such server", "It was deleted, or the link is wrong.");
+  if (directory.isServerGone)
+    return gone(app, "No such server", "It was deleted or you are not a member, or the link is wrong.");
   if (error) return failure(error);
   if (!servers || (server && !channels)) return html`<p class="muted">Loading…</p>`;
   if (session.isReadOnly) return html`<h2 class="title">Nothing to read yet</h2>`;
@@ -126,7 +137,7 @@ function firstStep(app) {
   const start = () =>
     session.attempt(async () => {
       const { server_id, id } = await directory.playground("general");
-      if (!app.isClusterShown) go(`${server_id}/${id}`);
+      if (app.view === "chat") go(`${server_id}/${id}`);
     });
   return html`
     <img src="/web/icon.svg" alt="" width="52" height="52">
@@ -140,7 +151,7 @@ function firstStep(app) {
       <button @click=${() => newServer(app)}>Name your own server</button>
     </div>
     <small>“Start chatting” creates the server Playground with the channel #general.</small>
-    ${session.identity.username ? nothing : html`<small>A channel also appears here as soon as someone adds you to it.</small>`}`;
+    ${session.identity.username ? nothing : html`<small>A channel also appears here as soon as someone adds you to it. To join a server, open its invitation link.</small>`}`;
 }
 
 /**
@@ -160,9 +171,13 @@ function list({ session }, title, links, tools) {
 
 /** @param {App} app */
 function newServer({ session, directory }) {
-  const hint = "A server groups channels: a team, a customer, an app.";
-  prompt({ title: "New server", hint, label: "Name", verb: "Create" }, async (name) => {
-    const { id } = await session.client.createServer(name);
+  const body = () => html`
+    <p class="muted">A server groups channels: a team, a customer, an app.</p>
+    <label>Name<input name="name" required autocomplete="off"></label>
+    ${membersOnlyField(session, false)}`;
+  formDialog({ title: "New server", verb: "Create", body }, async (fields) => {
+    const options = fields.has("members_only") ? { membersOnly: true } : {};
+    const { id } = await session.client.createServer(String(fields.get("name")).trim(), options);
     await directory.refresh("linearizable");
     go(id);
   });

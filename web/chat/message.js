@@ -1,6 +1,6 @@
 // One entry of a list of messages, with its data, reactions and link to a thread.
 
-import { guard, html, nothing, repeat } from "../ui/draw.js";
+import { drawNow, guard, html, nothing, repeat } from "../ui/draw.js";
 import { counted, duration, moment, number, time } from "../ui/format.js";
 import { icon } from "../ui/icons.js";
 import { markdown } from "../ui/markdown.js";
@@ -10,6 +10,7 @@ import { editView } from "./edit.js";
 import { jobState } from "./job-view.js";
 import { isParked } from "./jobs.js";
 import { openThread } from "./navigation.js";
+import { findIn } from "./scroll.js";
 
 /** @import { Message } from "../../accord.js" */
 /** @import { Room } from "./room.js" */
@@ -25,6 +26,7 @@ const LINE_CHARS_MAX = 200;
  * @param {{isFirst: boolean, thread?: number, quoted?: Message}} context `thread` is set in the thread's pane.
  */
 export function messageView(room, message, { isFirst, thread, quoted }) {
+  if (room.isFolded(message)) return foldedView(room, message, thread);
   const edit = room.edits.get(message.seq);
   const job = room.jobs.of(message.seq);
   const isQuestion = job?.question?.seq === message.seq;
@@ -54,18 +56,39 @@ export function entryView(room, entry, { isFirst, state, isTarget, isQuestion, a
   const edited = agent
     ? nothing
     : edited_at && html`<small class="edited" title="Edited ${moment(edited_at)}"> (edited)</small>`;
+  const isMention = !entry.deleted && entry.mentions?.includes(room.session.username);
   const body = html`
     <div class="row wrap"><div class="text markdown ${streaming ? "growing" : ""}" dir="auto">${text}${edited}</div>${state}</div>`;
   return html`
-    <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""} ${isQuestion ? "question" : ""}"
+    <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""} ${isQuestion ? "question" : ""}
+      ${isMention ? "mention" : ""}"
       data-seq=${seq ?? nothing} tabindex=${seq ? -1 : nothing}>
       ${isFirst ? avatar(author, username) : nothing}
       <div class=${isFirst ? "row" : "unseen"}>
         <strong class="clip" title=${username}>${author}</strong>
         ${agent ? agentBadge() : nothing}
         <time>${time(timestamp)}</time>
+        ${isMention ? html`<span class="unseen">mentions you</span>` : nothing}
       </div>
       ${above.filter(Boolean)}${editor ?? body}${data}${below}
+    </article>`;
+}
+
+/**
+ * Renders a message of a blocked user.
+ * @param {Room} room
+ * @param {Message} message
+ * @param {number | undefined} thread
+ */
+function foldedView(room, { id, seq }, thread) {
+  const unfold = () => {
+    room.unfolded.add(id);
+    drawNow();
+    findIn(thread, `[data-seq="${seq}"]`)?.focus();
+  };
+  return html`
+    <article class="message" data-seq=${seq} tabindex="-1">
+      <div class="row"><small class="text">Message from a blocked user</small><button class="quiet small" @click=${unfold}>Show</button></div>
     </article>`;
 }
 
@@ -92,12 +115,13 @@ function dataView(data) {
 }
 
 /**
- * @param {Room} room
+ * @param {Pick<Room, "session">} room
  * @param {Pick<Message, "username" | "message" | "deleted">} quoted
  */
 export function quote({ session }, quoted) {
   const { message, deleted } = quoted;
-  const text = deleted ? html`<em>Message deleted</em>` : message.slice(0, LINE_CHARS_MAX);
+  const omitted = deleted ? "Message deleted" : session.blocks.has(quoted) && "Message from a blocked user";
+  const text = omitted ? html`<em>${omitted}</em>` : message.slice(0, LINE_CHARS_MAX);
   return html`<small class="quote clip"><bdi>${session.names.author(quoted)}</bdi>: ${text}</small>`;
 }
 

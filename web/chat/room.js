@@ -9,6 +9,7 @@ import { Excerpt } from "./excerpt.js";
 import { Jobs } from "./jobs.js";
 import { Keys } from "./keys.js";
 import { Members } from "./members.js";
+import { findMentions } from "./mentions.js";
 import { Reading } from "./reading.js";
 import { Search } from "./search.js";
 import { unsentTexts } from "./unsent.js";
@@ -49,6 +50,8 @@ export class Room {
   info;
   /** @type {Map<number, import("./edit.js").Edit>} The open edit fields, by the message's `seq`. */
   edits = new Map();
+  /** @type {Set<string>} The ids of blocked users' messages that the user has chosen to see. */
+  unfolded = new Set();
   /** @type {OpenThread | undefined} */
   thread;
   /** @type {"search" | "state" | undefined} The open side panel. An open thread covers it. */
@@ -128,7 +131,7 @@ export class Room {
   /** Whether the channel was deleted, never existed, or does not admit the user. */
   get isGone() {
     const { status, error } = this.channel.state;
-    return status === "closed" && error?.status === 404;
+    return status === "closed" && (error?.status === 404 || error?.problem === "/problems/forbidden");
   }
 
   get mayWrite() {
@@ -237,6 +240,11 @@ export class Room {
   }
 
   /** @param {Message} message */
+  isFolded(message) {
+    return this.session.blocks.has(message) && !this.unfolded.has(message.id);
+  }
+
+  /** @param {Message} message */
   isOwn({ username, agent }) {
     return username === this.session.username && !agent;
   }
@@ -251,8 +259,9 @@ export class Room {
     this.members.joinOnPost();
     const replyTo = this.replyTarget(thread)?.id;
     this.clearReplyTarget(thread);
+    const mentions = this.session.hasInbox ? findMentions(text, this.session.names) : [];
     try {
-      const { id, hint } = await this.channel.send(text, { thread, replyTo });
+      const { id, hint } = await this.channel.send(text, { thread, replyTo, mentions });
       const ms = performance.now() - began;
       this.timings = new Map([...this.timings.set(id, ms)].slice(-KEPT_MAX));
       this.#onAcknowledged(ms);
