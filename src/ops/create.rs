@@ -307,7 +307,7 @@ pub async fn direct(
     let ids = (created.channel.server, created.channel.id);
     let relation = app.node.relation(&own, ids).map_err(read_failed)?;
     if relation.is_former() && admission.is_some() {
-        return Err(server_members::not_a_member());
+        return Err(server_members::not_readmitted());
     }
     if relation
         .member

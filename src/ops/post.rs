@@ -203,9 +203,10 @@ fn validate_extras(
     text: &str,
     extras: PostExtras,
 ) -> Result<Arc<DraftExtras>, Problem> {
+    let mentions_bytes: usize = extras.mentions.iter().map(String::len).sum();
     check_size(
         app,
-        text.len() + extras.data.as_ref().map_or(0, String::len),
+        text.len() + extras.data.as_ref().map_or(0, String::len) + mentions_bytes,
     )?;
     if extras.timestamp_ms.is_some() {
         caller.require_identified(&app.access)?;

@@ -134,6 +134,13 @@ pub async fn require_level(app: &App) -> Result<(), Problem> {
     reached.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
 }
 
+pub(super) fn not_readmitted() -> Problem {
+    Problem::new(
+        NOT_A_MEMBER,
+        "This user's removal from the server has ended their part in this conversation; nothing was written. Another of its users can readmit them by opening it.",
+    )
+}
+
 pub(super) fn not_a_member() -> Problem {
     Problem::new(
         NOT_A_MEMBER,

@@ -162,6 +162,14 @@ impl CreateAdmitting<'_> {
         let Some(admission) = &self.admission else {
             return Ok(());
         };
+        // The others may have written to each other since, so only they can readmit a user to a group.
+        if let Some(sponsor) = admission
+            .sponsor
+            .filter(|_| self.creation.members.len() > 2)
+            && members::relation(state.rows, sponsor, direct)?.is_some_and(|it| it.is_former())
+        {
+            return Ok(());
+        }
         for &(user, _) in &self.creation.members {
             let relation = members::relation(state.rows, user, direct)?;
             if relation.is_some_and(|it| it.is_former())

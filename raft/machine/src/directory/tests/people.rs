@@ -193,6 +193,21 @@ fn only_members_who_have_not_blocked_the_sponsor_are_added() {
 }
 
 #[test]
+fn a_former_user_cannot_readmit_themselves_to_a_group_conversation() {
+    let mut directory = team(false);
+    let [by_ada, by_cy] =
+        [["ada", "bo", "cy"], ["cy", "ada", "bo"]].map(|it| create(0, Visibility::Direct, &it));
+    let is_former = |directory: &Directory| {
+        let relation = members::relation(directory.rows(), "cy", ids(0)).unwrap();
+        relation.unwrap().is_former()
+    };
+    directory.ask(&[ADD, by_ada.clone(), REMOVE, ADD, by_cy]);
+    assert!(is_former(&directory));
+    directory.ask(&[by_ada]);
+    assert!(!is_former(&directory));
+}
+
+#[test]
 fn a_former_user_returns_to_a_conversation_only_by_opening_it_or_as_a_member() {
     let mut directory = team(false);
     let [by_ada, by_cy] =
