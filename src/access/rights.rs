@@ -292,8 +292,8 @@ mod tests {
             let is_closed = |server: Id| members_only.iter().any(|it| it.as_bytes()[0] == server[0]);
             let grants: Vec<_> = claimed.iter().map(|(at, it)| Grant::new(scope(at), Rights(*it as u8))).collect();
             let rule = |at, rights, is_banned| Rule { scope: scope(at), rights, is_banned };
-            let stored = stored.iter().map(|(at, it)| rule(at, *it as u8, false));
-            let rules: Vec<_> = stored.chain(bans.iter().map(|at| rule(at, 0, true))).collect();
+            let kept = stored.iter().map(|(at, it)| rule(at, *it as u8, false));
+            let rules: Vec<_> = kept.chain(bans.iter().map(|at| rule(at, 0, true))).collect();
             for path in PATHS {
                 let grants = applicable_grants(&grants, &rules, scope(path), |it| Ok::<_, ()>(is_closed(it))).unwrap();
                 for visibility in Visibility::ALL.into_iter().filter(|it| it.is_public() || path.len() == 2) {
