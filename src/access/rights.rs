@@ -312,7 +312,8 @@ mod tests {
                 prop_assert_eq!(listed, servers.collect::<BTreeSet<Id>>());
             } else if !claimed.iter().chain(stored).any(|it| *it == ("", Right::Manage)) && !stored.contains(&("", Right::Read)) {
                 for server in &members_only {
-                    let is_listed = entered_servers(&grants, &rules).contains(&[server.as_bytes()[0]; 16]);
+                    // The list leaves out the servers that have banned the caller.
+                    let is_listed = entered_servers(&grants, &rules).contains(&[server.as_bytes()[0]; 16]) && !bans.contains(server);
                     prop_assert_eq!(is_listed, PATHS.iter().any(|path| path.starts_with(server) && reads(path)));
                 }
             }
