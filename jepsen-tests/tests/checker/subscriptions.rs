@@ -104,7 +104,7 @@ const CASES: &[Case] = &[
             let events =
                 json!([{"type": "gap", "reason": "trimmed", "oldest": 4}, message(4, "d")]);
             run.batches.push(batch("2.2", "4", events));
-            run.fresh[0].messages = vec![from_value(message(4, "d")).unwrap()];
+            run.fresh[0].messages = vec![from_value(message(4, "d")).expect("the sample is valid")];
         },
         &[],
     ),
@@ -133,15 +133,18 @@ fn a_history_without_the_final_read_is_not_checked() {
 #[test]
 fn a_saved_history_is_read_back() {
     let (history, mut saved) = (Run::correct().history(), Vec::new());
-    jsonl::write(&history, &mut saved).unwrap();
-    assert_eq!(jsonl::read(&saved[..]).unwrap(), history);
+    jsonl::write(&history, &mut saved).expect("the sample is valid");
+    assert_eq!(
+        jsonl::read(&saved[..]).expect("the sample is valid"),
+        history
+    );
 }
 
 #[test]
 fn a_new_era_empties_the_mirror() {
     let run = Run::correct();
     let restored = Snapshot {
-        messages: vec![from_value(message(1, "a")).unwrap()],
+        messages: vec![from_value(message(1, "a")).expect("the sample is valid")],
         state: [].into(),
         ..run.fresh[0].clone()
     };
@@ -169,7 +172,7 @@ fn delete_channel(run: &mut Run) {
 }
 
 fn pos(text: &str) -> Pos {
-    text.parse().unwrap()
+    text.parse().expect("the sample is valid")
 }
 
 fn message(seq: u64, text: &str) -> Value {
@@ -184,7 +187,7 @@ fn batch(after: &str, through: &str, events: Value) -> Batch {
         cluster_era: "0-0".to_owned(),
         after: pos(after),
         pos: pos(through),
-        events: from_value(events).unwrap(),
+        events: from_value(events).expect("the sample is valid"),
         ..Batch::default()
     }
 }
@@ -238,8 +241,10 @@ impl Run {
             lag: Lag::NONE,
             fresh: vec![Snapshot {
                 channel: "channel".to_owned(),
-                messages: from_value(json!([deleted, message(2, "b")])).unwrap(),
-                state: from_value(json!({"turn": {"value": "x", "version": "2.1"}})).unwrap(),
+                messages: from_value(json!([deleted, message(2, "b")]))
+                    .expect("the sample is valid"),
+                state: from_value(json!({"turn": {"value": "x", "version": "2.1"}}))
+                    .expect("the sample is valid"),
                 ..Snapshot::default()
             }],
         }
