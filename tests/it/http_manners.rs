@@ -56,7 +56,7 @@ fn unknown_paths_are_not_found_as_problems() {
         let (api, channel) = shared_channel().await;
         let targets = [
             "/api/nothing".to_owned(),
-            "/api/servers/".to_owned() + &channel.server + "/members",
+            "/api/servers/".to_owned() + &channel.server + "/nothing",
             channel.path() + "/nothing",
             channel.messages() + "/1/2/3",
         ];
