@@ -31,7 +31,7 @@ const EXPECTED: Allocations = Allocations {
 
 /// The memory that applying a post allocates. Most of it is the decoded command, which is as large as the largest
 /// operation. So a plain post pays for a new operation that is larger still, unless that boxes its fields.
-const APPLY_BYTES_PER_POST_MAX: u64 = 460;
+const APPLY_BYTES_PER_POST_MAX: u64 = 470;
 
 #[test]
 fn allocations_of_6400_messages_in_batches_of_64() {

@@ -22,7 +22,7 @@ const PROGRESS_STEP: PageLimit = PageLimit {
 };
 
 impl History<'_> {
-    /// Returns the messages below `before` whose text contains every one of the [`Words`] in `query`. Also
+    /// Returns the messages below `before` whose text contains every one of the words in `query`. Also
     /// returns the `before` with which the search continues, unless it has reached the oldest message. Calls
     /// `on_progress` after every few kilobytes.
     ///

@@ -324,7 +324,9 @@ fn drain_without_leader(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     let (node, server) = (common.nodes.borrow()[&1].clone(), channel.server);
     common.orders.borrow_mut().on_node(1, async move {
         for scope in [None, Some(server)] {
-            subscriptions::create(&node, scope).await.unwrap();
+            subscriptions::create(&node, scope)
+                .await
+                .expect("the cluster has no fault yet");
         }
     });
     world.acknowledge(200, STAGE_MS_MAX)?;
