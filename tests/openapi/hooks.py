@@ -23,6 +23,8 @@ AGENT_IN_PATH = re.compile("(?<=/agents/)[a-z][a-z0-9_-]{0,31}(?=/|$)")
 SUBSCRIPTION_IN_PATH = re.compile("(?<=/subscriptions/)[a-z0-9][a-z0-9_-]{0,63}(?=/|$)")
 JOB_IN_PATH = re.compile(f"{CHANNEL}/jobs/{UUID}(?=/)")
 LEASE = re.compile("[0-9a-fA-F]{48}")
+# The form of "invalid type: floating point" for the fields that a node checks by itself.
+WHOLE_FLOAT = re.compile(r'": [0-9]+(\.0|(\.[0-9]+)?e\+[0-9]+)[,}]')
 minted = set(IDS.values())
 # The agents and subscriptions that schemathesis has defined or deleted.
 written_agents = set()
@@ -55,6 +57,7 @@ RULES_BEYOND_SCHEMAS = [
     'cannot have "streaming" or "timestamp"',
     "missing field `username`",
     '"username" is missing',
+    '"q" is missing',
     "This needs a user's token",
     "missing field `message`",
     "missing field `text`",
@@ -347,5 +350,7 @@ def filter_failure(context, failure, case, response):
     if not isinstance(failure, RejectedPositiveData) or not response.content:
         return True
     problem = response.json()
+    if "must be an integer" in problem["detail"] and WHOLE_FLOAT.search(json.dumps(case.body, default=str)):
+        return False
     is_beyond_schemas = any(rule in problem["detail"] for rule in RULES_BEYOND_SCHEMAS)
     return not (is_beyond_schemas or problem["type"] in PROBLEMS_BEYOND_SCHEMAS)
