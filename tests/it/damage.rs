@@ -243,6 +243,11 @@ fn a_channel_without_an_intact_copy_says_so_and_keeps_its_data() {
             for node in cluster.ids() {
                 cluster.stop(node, SOON).await.unwrap();
                 flip(cluster.data_dir(node), &filled[0].messages[15]);
+                // Neither a later term nor a lagging follower may make a replica depend on its old entries.
+                if (nodes, node) == (3, 1) {
+                    let other = cluster.api(2);
+                    other.post(&filled[0].channel, "ann", "late").await.unwrap();
+                }
             }
             for node in cluster.ids() {
                 cluster.start_node(node).unwrap();

@@ -520,9 +520,15 @@ impl Consensus {
         Ok(Bytes::new())
     }
 
+    /// With `may_hint`, a conflict tells the leader where this log ends. Released leaders cannot decode that.
+    ///
     /// # Errors
     /// If the replica has stopped.
-    pub async fn on_append(&self, request: AppendRequest) -> Result<Bytes, Rejection> {
+    pub async fn on_append(
+        &self,
+        request: AppendRequest,
+        may_hint: bool,
+    ) -> Result<Bytes, Rejection> {
         if let Some(vote) = self.vote_above(term_of(&request)) {
             return Ok(encode_higher_vote(vote));
         }
@@ -532,7 +538,9 @@ impl Consensus {
         }
         let reason = "the leader uses openraft";
         let raft = self.engine.fall_back_to_append(reason).await;
-        raft.map_err(Rejection::of)?.on_append(request).await
+        raft.map_err(Rejection::of)?
+            .on_append(request, may_hint)
+            .await
     }
 
     /// `leader_dead`: this node sees the process of the leader that it last knew dead, so that

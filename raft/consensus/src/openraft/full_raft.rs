@@ -206,12 +206,17 @@ impl FullRaft {
             .await;
     }
 
-    pub(crate) async fn on_append(&self, request: AppendRequest) -> Result<Bytes, Rejection> {
+    pub(crate) async fn on_append(
+        &self,
+        request: AppendRequest,
+        may_hint: bool,
+    ) -> Result<Bytes, Rejection> {
         let last = last_of(&request);
         let result = self.raft.append_entries(request).await;
         Ok(encode_appended(&Appended::of(
             &result.map_err(Rejection::of)?,
             last,
+            may_hint,
         )))
     }
 

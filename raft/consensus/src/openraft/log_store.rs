@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Bound;
 use std::ops::RangeBounds;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
@@ -17,6 +18,7 @@ use openraft::RaftLogReader;
 use openraft::storage::IOFlushed;
 use openraft::storage::RaftLogStorage;
 
+use super::term_ends::term_ends;
 use super::types;
 use super::types::Entry;
 use super::types::LogId;
@@ -82,6 +84,21 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> Result<Vec<Entry>, io::Error> {
         // The store returns the first entry whatever its size, so the result is not empty.
         self.read(start, end, REQUEST_BYTES_MAX)
+    }
+
+    async fn get_key_log_ids(
+        &mut self,
+        range: RangeInclusive<LogId>,
+    ) -> Result<Vec<LogId>, io::Error> {
+        let read = |index| {
+            let found = self.group.entries(index..index + 1, 0);
+            let entry = found.map_err(io::Error::other)?.pop();
+            let id = entry.map(|entry| entry.log_id);
+            id.ok_or_else(|| types::invalid("the log lacks an entry"))
+        };
+        let [first, last] = [range.start(), range.end()].map(types::stored_log_id);
+        let ends = term_ends(first, last, read)?;
+        Ok(ends.into_iter().map(types::log_id).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -18,6 +18,7 @@ mod snapshot;
 mod state_machine;
 #[cfg(test)]
 mod suite;
+mod term_ends;
 pub(crate) mod types;
 pub(crate) mod wire;
 

@@ -3,7 +3,7 @@
 //! Requests are pipelined and responses are returned in order, so a follower's fsync overlaps the next request. The
 //! stream ends at the first response that is not a full success, because the later requests then leave a gap.
 //!
-//! openraft searches for the end of a follower's log by sending entries, most of which are rejected or redundant.
+//! Without a hint, openraft searches for the end of a follower's log by sending entries, most of which are redundant.
 //! Before a large request, the pipeline therefore probes with empty requests, and sends only the missing entries.
 
 use std::collections::VecDeque;
@@ -19,6 +19,7 @@ use futures_util::StreamExt;
 use openraft::errors::RPCError;
 use openraft::raft::AppendError;
 use openraft::raft::AppendResult;
+use openraft::raft::ConflictHint;
 
 use super::network::rpc_error;
 use super::network::unreachable;
@@ -259,10 +260,18 @@ impl Sent {
             Appended::Success => Ok(Ok(self.last)),
             Appended::Partial(matching) => Ok(Ok(matching.map(Into::into))),
             Appended::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
-            Appended::Conflict => match self.prev {
-                Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
-                None => Err(unreachable("a conflict at the beginning of the log")),
-            },
+            Appended::Conflict => self.conflict(None),
+            Appended::HintedConflict(ids) => {
+                let ids = ids.into_iter().map(Into::into).collect();
+                self.conflict(Some(ConflictHint::new(ids)))
+            }
+        }
+    }
+
+    fn conflict(&self, hint: Option<ConflictHint<TypeConfig>>) -> Answer {
+        match self.prev {
+            Some(log_id) => Ok(Err(AppendError::Conflict { log_id, hint })),
+            None => Err(unreachable("a conflict at the beginning of the log")),
         }
     }
 }

@@ -190,12 +190,23 @@ pub enum Appended {
     Partial(Option<WireLogId>),
     Conflict,
     HigherVote(WireVote),
+    /// A conflict, with a few of the follower's log ids in order. The last one is the end of its log.
+    HintedConflict(Vec<WireLogId>),
 }
 
 impl Appended {
     /// Converts the result of a request whose last log id is `last`.
-    pub(super) fn of(result: &AppendResult<TypeConfig>, last: Option<types::LogId>) -> Appended {
+    pub(super) fn of(
+        result: &AppendResult<TypeConfig>,
+        last: Option<types::LogId>,
+        may_hint: bool,
+    ) -> Appended {
         match result {
+            Err(AppendError::Conflict {
+                hint: Some(hint), ..
+            }) if may_hint => {
+                Appended::HintedConflict(hint.log_ids.iter().map(Into::into).collect())
+            }
             Ok(matching) if *matching == last => Appended::Success,
             Ok(matching) => Appended::Partial(matching.as_ref().map(Into::into)),
             Err(AppendError::Conflict { .. }) => Appended::Conflict,
@@ -360,7 +371,7 @@ mod tests {
                 .is_transfer
         );
 
-        let encoded = |result| encode_appended(&Appended::of(&result, Some(id)));
+        let encoded = |result| encode_appended(&Appended::of(&result, Some(id), false));
         let conflict = AppendError::Conflict {
             log_id: id,
             hint: Some(openraft::raft::ConflictHint::new(vec![id])),
@@ -368,7 +379,9 @@ mod tests {
         let higher = AppendError::HigherVote(vote(3, 2, true));
         assert_eq!(encoded(Ok(Some(id)))[..], [0]);
         assert_eq!(encoded(Ok(None))[..], [1, 0]);
-        assert_eq!(encoded(Err(conflict))[..], [2]);
+        assert_eq!(encoded(Err(conflict.clone()))[..], [2]);
+        let hinted = Appended::of(&Err(conflict), Some(id), true);
+        assert_eq!(encode_appended(&hinted)[..], [4, 1, 2, 9]);
         assert_eq!(encoded(Err(higher))[..], [3, 3, 2, 1]);
     }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use accord_consensus::AppendRequest;
 use accord_consensus::FastAppend;
+use accord_machine::directory;
 use accord_runtime::vital;
 use accord_transport::Rejection;
 use accord_transport::Reply;
@@ -26,6 +27,9 @@ use super::handle::WeakGroupHandle;
 /// The maximum number of append requests queued for one group. A leader has at most 32 in flight, and a new
 /// leader adds as many again.
 const WAITING_MAX: usize = 256;
+/// The feature level from which a follower reports the end of its log with a conflict. Without that, the leader
+/// searches its old entries, and halts if one of them is damaged.
+const HINTS_LEVEL: u32 = 11;
 
 /// An append request from a leader.
 pub(crate) enum Append {
@@ -181,7 +185,8 @@ async fn pass_on(
             request = requests.next(), if in_flight.len() < in_flight_max => match request.map(|it| *it) {
                 Some((Append::FullRaft(request), reply, turn)) => {
                     let replica = Arc::clone(&replica);
-                    let answer = async move { replica.consensus.on_append(request).await };
+                    let may_hint = group.upgrade().is_some_and(|it| has_hints(&it));
+                    let answer = async move { replica.consensus.on_append(request, may_hint).await };
                     in_flight.push_back(async move { (answer.await, reply, turn) }.boxed());
                 }
                 Some((Append::Fast(request), reply, turn)) => {
@@ -206,6 +211,10 @@ async fn pass_on(
             Some(answered) = in_flight.next(), if !in_flight.is_empty() => respond(answered),
         }
     }
+}
+
+fn has_hints(group: &GroupHandle) -> bool {
+    directory::level(&group.ctx.directory_rows()).is_ok_and(|level| level >= HINTS_LEVEL)
 }
 
 fn respond((answer, reply, _turn): (Result<Bytes, Rejection>, Reply, AppendGuard)) {
