@@ -101,6 +101,7 @@ impl Group {
     ) -> Result<Vec<Row>, Error> {
         let shared = self.shared();
         shared.core.queue.check()?;
+        shared.core.counters.record_read(shared.id);
         let (inline, parts) = {
             // Each iterator reads from an implicit snapshot, so the layout lock is needed only while
             // creating them.
@@ -158,6 +159,7 @@ impl QueuedState {
 impl Shared {
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         self.core.queue.check()?;
+        self.core.counters.record_read(self.id);
         let layout = self.layout.read().unwrap_or_else(PoisonError::into_inner);
         if table == Table::State && inline_rows::is_inline(key) {
             return Ok(self.written().inline_rows.get(key).map(<[u8]>::to_vec));

@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::{CACHED_GROUP, GroupId};
+
 /// The number of latency buckets. Bounds double from 16 µs, so the highest finite bound is about 262 ms.
 pub const LATENCY_BUCKETS: usize = 16;
 const FIRST_BUCKET_MICROS: u64 = 16;
@@ -16,6 +18,8 @@ pub struct Stats {
     pub fsyncs: u64,
     /// Log entries written.
     pub entries: u64,
+    /// Lookups and scans in the rows of [`CACHED_GROUP`](crate::CACHED_GROUP), including those that its cache serves.
+    pub cached_group_reads: u64,
     /// The total size of the written batches.
     pub bytes_written: u64,
     /// Writes that are queued or in progress.
@@ -74,6 +78,7 @@ pub(crate) struct Counters {
     pub batches: AtomicU64,
     pub fsyncs: AtomicU64,
     pub entries: AtomicU64,
+    cached_group_reads: AtomicU64,
     pub bytes_written: AtomicU64,
     pub wal_bytes: AtomicU64,
     pub disk_bytes: AtomicU64,
@@ -90,6 +95,12 @@ impl Counters {
         self.latency_sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
+    pub fn record_read(&self, group: GroupId) {
+        if group == CACHED_GROUP {
+            self.cached_group_reads.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     /// Adds the simulated latency of the next recorded fsync.
     #[cfg(feature = "sim")]
     pub fn add_sync_time(&self, took: Duration) {
@@ -104,6 +115,7 @@ impl Counters {
             batches: load(&self.batches),
             fsyncs: load(&self.fsyncs),
             entries: load(&self.entries),
+            cached_group_reads: load(&self.cached_group_reads),
             bytes_written: load(&self.bytes_written),
             fsync_latency: LatencyHistogram {
                 counts: std::array::from_fn(|i| load(&self.latency_counts[i])),

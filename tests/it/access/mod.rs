@@ -5,6 +5,7 @@ mod authors;
 mod bans;
 mod browser;
 mod certificates;
+mod costs;
 mod http2;
 mod limits;
 mod multiplex;

@@ -56,6 +56,12 @@ pub(super) fn gather(services: &Services, open: &[GroupHandle]) -> Metrics {
         store.entries,
     );
     put(
+        "storage_directory_reads_total",
+        "Lookups and scans in this node's copy of the directory.",
+        true,
+        store.cached_group_reads,
+    );
+    put(
         "storage_written_bytes_total",
         "Bytes submitted to the store.",
         true,
