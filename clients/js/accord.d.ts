@@ -473,6 +473,11 @@ type ChannelOptions = {
      */
     keep?: number | undefined;
     /**
+     * Bound of the thread replies in `state.messages`. The oldest leave first, and
+     * `loadOlder` skips the rest, so that long threads do not displace the other messages. Default: none.
+     */
+    keepReplies?: number | undefined;
+    /**
      * Keep the channel's key-value state in `channel.values`.
      */
     state?: boolean | undefined;
@@ -490,7 +495,7 @@ type ChannelState = {
      */
     error?: AccordError | undefined;
     /**
-     * Oldest first, without gaps, each in its current form.
+     * Oldest first, each in its current form. Only `keepReplies` leaves gaps.
      */
     messages: readonly Message[];
     /**
@@ -1032,6 +1037,12 @@ declare class History {
         messages: Message[];
         next?: number;
     }>;
+    /**
+     * Reads the page before a message. It is empty only at the beginning of the retained history.
+     * @param {Query} query
+     * @returns {Promise<Page>}
+     */
+    older(query: Query): Promise<Page>;
     /**
      * Reads messages that frames keep up to date afterwards. A read is linearizable, so it includes each frame
      * that arrived before it started. `use` gets the frames since then, and runs before any further frame.

@@ -7,6 +7,7 @@ import { icon } from "../ui/icons.js";
 import { menuItem, openMenu } from "../ui/menu.js";
 import { confirmDeletion, prompt } from "../ui/prompt.js";
 import { isEditable, startEdit } from "./edit.js";
+import { groupReactions, plainKey } from "./emoji.js";
 import { copyMessageLink } from "./links.js";
 import { openThread } from "./navigation.js";
 import { openReactionsDialog } from "./reactions.js";
@@ -40,7 +41,13 @@ export function actionsButton(room, message, thread) {
  * @param {string} key
  */
 export function toggleReaction(room, message, key) {
-  return room.session.attempt(() => room.channel.react(message.seq, key, !hasReacted(message, key)));
+  const group = findGroup(message, key);
+  const own = group?.own ?? [];
+  return room.session.attempt(() =>
+    own.length > 0
+      ? Promise.all(own.map((variant) => room.channel.react(message.seq, variant, false)))
+      : room.channel.react(message.seq, group?.key ?? key),
+  );
 }
 
 /**
@@ -66,7 +73,7 @@ function items(room, message, thread) {
   const remove = checked(() => askToDelete(room, message, thread));
   const reactions = REACTIONS.map(
     (key) => html`
-    <button class="quiet" aria-label="React with ${key}" aria-pressed=${hasReacted(message, key)}
+    <button class="quiet" aria-label="React with ${key}" aria-pressed=${Boolean(findGroup(message, key)?.own.length)}
       @click=${checked(() => toggleReaction(room, message, key))}>${key}</button>`,
   );
   return html`
@@ -84,20 +91,20 @@ function items(room, message, thread) {
  * @param {Message} message
  * @param {string} key
  */
-function hasReacted({ reactions = [] }, key) {
-  return reactions.some((reaction) => reaction.key === key && reaction.me);
+function findGroup({ reactions = [] }, key) {
+  return groupReactions(reactions).find((group) => plainKey(group.key) === plainKey(key));
 }
 
 /**
  * @param {Room} room
  * @param {Message} message
  */
-function askForReaction(room, { seq }) {
+function askForReaction(room, message) {
   const question = { title: "Add a reaction", hint: "An emoji or a short word.", label: "Reaction", verb: "React" };
   const { era } = room.channel.state;
   prompt(question, (key, signal) => {
     room.checkEra(era);
-    return reportIfClosed(room, signal, room.channel.react(seq, key));
+    return reportIfClosed(room, signal, room.channel.react(message.seq, findGroup(message, key)?.key ?? key));
   });
 }
 

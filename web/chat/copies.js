@@ -3,6 +3,7 @@
 // Invariant: a copy follows later changes, so deleted or replaced text does not stay on the screen.
 
 import { redraw } from "../ui/draw.js";
+import { partitionPoint } from "./viewport.js";
 
 /** @import { Channel, Message } from "../../accord.js" */
 
@@ -98,5 +99,6 @@ export class Copies {
  * @returns {Message | undefined}
  */
 export function findLoaded({ state: { messages } }, seq) {
-  return messages[seq - messages[0]?.seq];
+  const found = messages[partitionPoint(messages, (message) => message.seq < seq)];
+  return found?.seq === seq ? found : undefined;
 }

@@ -7,6 +7,7 @@ import { markdown } from "../ui/markdown.js";
 import { agentBadge, avatar } from "../ui/parts.js";
 import { actionsButton, toggleReaction } from "./actions.js";
 import { editView } from "./edit.js";
+import { groupReactions } from "./emoji.js";
 import { jobState } from "./job-view.js";
 import { isParked } from "./jobs.js";
 import { openThread } from "./navigation.js";
@@ -155,12 +156,13 @@ function stateView(room, { id, seq, streaming, interrupted, deleted }, job) {
  * @param {number | undefined} thread
  */
 function footer(room, message, thread) {
-  const { seq, reactions = [] } = message;
+  const { seq } = message;
+  const reactions = groupReactions(message.reactions ?? []);
   const replies = thread ? 0 : (message.replies?.count ?? 0);
   if (reactions.length === 0 && replies === 0) return nothing;
   /** @param {(typeof reactions)[number]} reaction */
-  const chip = ({ key, count, me }) => html`
-    <button class="small reaction" aria-pressed=${Boolean(me)} title=${key} ?disabled=${!room.mayWrite}
+  const chip = ({ key, count, own }) => html`
+    <button class="small reaction" aria-pressed=${own.length > 0} title=${key} ?disabled=${!room.mayWrite}
       @click=${() => toggleReaction(room, message, key)}><bdi class="clip">${key}</bdi> ${number(count)}</button>`;
   const link = html`
     <button class="quiet small thread-link" @click=${() => openThread(room, seq)}>

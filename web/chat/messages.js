@@ -22,7 +22,7 @@ export function messagesView(room) {
   return [
     viewport.hidesOlder ? nothing : notesBetween(room, -1, excerpt ? 0 : (timeline[0]?.seq ?? Infinity)),
     committed(room, excerpt?.messages ?? timeline, viewport),
-    excerpt || viewport.hidesNewer ? nothing : uncommitted(room, timeline),
+    excerpt || viewport.hidesNewer ? nothing : [newThreads(room), uncommitted(room, timeline)],
   ];
 }
 
@@ -96,6 +96,22 @@ function findFirstNew(room, timeline) {
   const { line, needsOlder } = room.reading;
   if (line === undefined || needsOlder) return undefined;
   return timeline.find((message) => message.seq > line && !room.isOwn(message));
+}
+
+/**
+ * Leads to the threads with new replies, whose roots may be far above.
+ * @param {Room} room
+ */
+function newThreads(room) {
+  /** @param {[number, Message]} thread */
+  const notice = ([root, message]) => html`
+    <div class="new-thread row">
+      <button class="quiet small thread-link" @click=${() => openThread(room, root)}>
+        ${icon("chat")}${message.thread ? "New in a thread" : "New replies to"}
+      </button>
+      ${quote(room, message)}
+    </div>`;
+  return repeat(room.reading.newThreads, ([root]) => root, notice);
 }
 
 /**

@@ -1,8 +1,10 @@
 // How far the user has read in a channel: the read mark, and the place of the "New messages" line.
 //
-// Invariant: the mark advances only to a message that is scrolled into view in a visible tab.
+// Invariant: the mark advances only to a message that is scrolled into view in a visible tab. It passes replies in
+// threads only with the timeline, which ends with a notice for each thread that has new ones.
 
 import { drawNow, redraw } from "../ui/draw.js";
+import { findLoaded } from "./copies.js";
 import { findLastSeen, isLogVisible, revealNewLine } from "./scroll.js";
 
 export class Reading {
@@ -13,6 +15,10 @@ export class Reading {
   /** Whether the line still has to be set from the mark, which may arrive after the messages. */
   #isOpening = false;
   #mustReveal = false;
+  /** Replies after this `seq` are new in this visit. */
+  #repliesAfter = Infinity;
+  /** @type {Map<number, number>} The head at which each thread was last open, by its root. */
+  #threadsSeen = new Map();
   #room;
 
   /** @param {import("./room.js").Room} room */
@@ -26,9 +32,31 @@ export class Reading {
     return this.line !== undefined && hasOlder && this.line + 1 < messages[0]?.seq;
   }
 
+  /**
+   * The threads with replies that the user has not seen, by their root. Each has its newest such reply, or its root if
+   * that reply is not loaded.
+   */
+  get newThreads() {
+    const room = this.#room;
+    /** @type {Map<number, import("../../accord.js").Message>} */
+    const threads = new Map();
+    for (const message of room.channel.state.messages) {
+      const root = message.thread ?? message.seq;
+      const newest = message.thread ? message.seq : (message.replies?.last_seq ?? 0);
+      if (newest <= Math.max(this.#repliesAfter, this.#threadsSeen.get(root) ?? 0) || root === room.thread?.seq)
+        continue;
+      const isNews = message.thread
+        ? !message.deleted && !room.isOwn(message) && !room.session.blocks.has(message)
+        : !findLoaded(room.channel, newest);
+      if (isNews) threads.set(root, message);
+    }
+    return threads;
+  }
+
   /** Starts a visit to the channel. */
   open() {
     this.line = undefined;
+    this.#repliesAfter = Infinity;
     this.#isOpening = true;
   }
 
@@ -36,6 +64,8 @@ export class Reading {
   reset() {
     this.#seen = 0;
     this.line = undefined;
+    this.#repliesAfter = Infinity;
+    this.#threadsSeen.clear();
   }
 
   /**
@@ -55,8 +85,10 @@ export class Reading {
    */
   drawn() {
     const room = this.#room;
+    if (room.thread) this.#threadsSeen.set(room.thread.seq, room.head);
     if (!this.#isReadable) return;
     if (this.#isOpening && this.#placeLine()) return;
+    if (!this.#isOpening && this.#repliesAfter === Infinity) this.#repliesAfter = room.head;
     if (this.#mustReveal) {
       if (this.needsOlder && room.isLoadingOlder) return;
       // The line may be above the drawn messages. The new draw calls this method again.
@@ -73,7 +105,7 @@ export class Reading {
     // The view is at the end until it moves to the line.
     if (this.#isOpening || this.#mustReveal || !this.#isReadable) return;
     const last = findLastSeen();
-    // Replies are not in the timeline. The end of the timeline shows their counts.
+    // Replies are not in the timeline. The end of the timeline leads to the new ones.
     const seq = last === room.timeline.at(-1)?.seq ? room.head : (last ?? 0);
     this.#seen = Math.max(this.#seen, seq);
     // The client retries. After a failure, the badge returns with the next list.
@@ -101,6 +133,7 @@ export class Reading {
     const hasMark = room.membership || this.#seen > 0;
     if (!hasMark || this.#mark >= room.head) return false;
     this.line = this.#mark;
+    this.#repliesAfter = this.#mark;
     this.#mustReveal = true;
     room.fillTimeline();
     redraw();

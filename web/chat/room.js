@@ -21,6 +21,8 @@ import { Viewport } from "./viewport.js";
 /** @typedef {{seq: number, view: ReturnType<Channel["thread"]>, viewport: Viewport}} OpenThread */
 
 const HISTORY = 50;
+/** The timeline shows no replies. The newest are kept for quotations, agents' jobs and the notices of new replies. */
+export const CHANNEL_OPTIONS = { history: HISTORY, keepReplies: 200 };
 /** Of notes, of refused messages, and of timings. */
 const KEPT_MAX = 200;
 /**
@@ -28,7 +30,7 @@ const KEPT_MAX = 200;
  * loaded, up to `FILL_MAX`.
  */
 const TIMELINE_MIN = 20;
-const FILL_MAX = 500;
+const FILL_MAX = 500 + CHANNEL_OPTIONS.keepReplies;
 
 export class Room {
   /** The messages that arrived while another channel was shown. It is the badge where there is no read mark. */
@@ -89,7 +91,7 @@ export class Room {
     this.unsent = unsent;
     this.session = session;
     this.#onAcknowledged = onAcknowledged;
-    this.channel = session.client.channel(server, id, { history: HISTORY });
+    this.channel = session.client.channel(server, id, CHANNEL_OPTIONS);
     this.#announcer = new Announcer(this);
     this.reading = new Reading(this);
     this.members = new Members(this);

@@ -1,5 +1,7 @@
 // Numbered messages in a channel of their own, so that a failover can be watched in the charts.
 
+import { CHANNEL_OPTIONS } from "../chat/room.js";
+
 const PAUSE_MS = 150;
 /** Messages are kept forever by default, so a forgotten tab must not write for ever. */
 const MESSAGES_MAX = 2_000;
@@ -37,7 +39,7 @@ export class Traffic {
   async #send(run) {
     const { server_id, id } = await this.directory.playground("sample-traffic");
     // With history, because the chat shares this channel if the user opens it meanwhile.
-    const channel = this.session.client.channel(server_id, id, { history: 50 });
+    const channel = this.session.client.channel(server_id, id, CHANNEL_OPTIONS);
     try {
       for (let count = 1; count <= MESSAGES_MAX && this.#run === run; count++) {
         const began = performance.now();

@@ -2,7 +2,7 @@
 
 import { applyDelta, applyPresence, presenceOf, TYPING_INTERVAL_MS, Typists } from "./activity.js";
 import { Backfill } from "./backfill.js";
-import { applyFrame, messageOf } from "./changes.js";
+import { applyFrame, indexOf, messageOf } from "./changes.js";
 import { StateEmitter } from "./emitter.js";
 import {
   AccordError,
@@ -57,6 +57,7 @@ export class Channel extends StateEmitter {
   #subscription;
   #history;
   #keep;
+  #keepReplies;
   #backfill;
   #values = new Values();
   #unconfirmed = new Unconfirmed();
@@ -101,6 +102,7 @@ export class Channel extends StateEmitter {
     this.id = id;
     this.#host = host;
     this.#keep = options.keep ?? PAGE_MAX;
+    this.#keepReplies = options.keepReplies ?? Infinity;
     this.#history = new History(host.settings, host.connection, this.#path);
     this.#backfill = new Backfill({
       state: () => this.state,
@@ -571,7 +573,11 @@ export class Channel extends StateEmitter {
   }
 
   /** @param {ChannelOptions} options Those of a further holder. */
-  #widen({ history = 0, keep = PAGE_MAX, state }) {
+  #widen({ history = 0, keep = PAGE_MAX, keepReplies = Infinity, state }) {
+    checkArgument(
+      !history || keepReplies <= this.#keepReplies,
+      "The channel is open already with a lower keepReplies.",
+    );
     this.#keep = Math.max(this.#keep, keep);
     if (state) this.#subscription.addState();
     this.#backfill.want(Math.min(history, keep));
@@ -599,21 +605,33 @@ export class Channel extends StateEmitter {
     this.#keep = Math.max(this.#keep, this.state.messages.length + limit + room);
     const [before, gaps] = [this.#firstSeq, this.#gaps];
     const { era } = this.#subscription;
-    /** @returns {Promise<Page>} */
-    const read = () =>
-      this.#history.page("/messages", { limit, before, era }).catch((error) => {
-        if (error.problem !== "/problems/gone") throw error;
-        return { messages: [] };
-      });
+    const replies = this.#excessReplies(this.state.messages) < 0 ? undefined : false;
+    const read = () => this.#history.older({ limit, before, era, replies });
     return this.#history.follow(read, (page, frames) => {
       if (before !== this.#firstSeq || gaps !== this.#gaps) return [];
       /** @type {readonly Message[]} */
       let older = page.messages;
       for (const frame of frames) older = applyFrame(older, frame, this.#history.username);
       this.#noteOldest(page, before);
-      this.#update({ messages: [...older, ...this.state.messages].slice(-this.#keep) });
+      this.#update({ messages: this.#bound([...older, ...this.state.messages]) });
       return [...older];
     });
+  }
+
+  /**
+   * Applies `keepReplies`, and then `keep`. The first message stays if it is a reply: older pages connect to it.
+   * @param {readonly Message[]} messages
+   */
+  #bound(messages) {
+    let excess = this.#excessReplies(messages);
+    if (excess > 0) messages = messages.filter(({ thread }, index) => !thread || !index || excess-- <= 0);
+    return messages.slice(-this.#keep);
+  }
+
+  /** @param {readonly Message[]} messages */
+  #excessReplies(messages) {
+    if (this.#keepReplies === Infinity) return -1;
+    return messages.filter(({ thread }, index) => thread && index).length - this.#keepReplies;
   }
 
   /**
@@ -645,7 +663,7 @@ export class Channel extends StateEmitter {
     if (frame.type === "trimmed") this.#oldest = Math.max(this.#oldest, frame.oldest);
     if (
       frame.type !== "message" &&
-      (frame.type === "trimmed" || messages !== old || frame.seq < this.#firstSeq)
+      (frame.type === "trimmed" || messages !== old || old[indexOf(old, frame.seq)]?.seq !== frame.seq)
     ) {
       const { channel, ...change } = /** @type {Change & {channel?: string}} */ (frame);
       this.emit("change", change);
@@ -660,7 +678,7 @@ export class Channel extends StateEmitter {
   #deliver(messages) {
     if (this.#isClosed) return;
     this.#update({
-      messages: this.state.messages.concat(messages).slice(-this.#keep),
+      messages: this.#bound(this.state.messages.concat(messages)),
       pos: this.#subscription.cursor,
     });
     for (const message of messages) {

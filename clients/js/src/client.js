@@ -106,12 +106,12 @@ export class Accord extends Emitter {
    */
   channel(serverId, channelId, options = {}) {
     const [server, id] = [serverId, channelId].map(parseId);
-    const { after, era, history, keep, state } = options;
+    const { after, era, history, keep, keepReplies, state } = options;
     checkArgument(era === undefined || typeof era === "string", "era must be a string.");
     if (typeof after !== "string") checkIntegers({ after }, 0);
     else checkArgument(POSITION.test(after), 'after must be a seq or a position, such as "7.3".');
     checkIntegers({ history }, 0, PAGE_MAX);
-    checkIntegers({ keep }, 1);
+    checkIntegers({ keep, keepReplies }, 1);
     checkArgument(state === undefined || typeof state === "boolean", "state must be true or false.");
     const shared = this.#open.get(id);
     if (shared) {
@@ -119,8 +119,8 @@ export class Accord extends Emitter {
         after === undefined && server === shared.channel.server,
         "The channel is open already; leave it first.",
       );
-      shared.holders++;
       shared.link.widen(options);
+      shared.holders++;
       return shared.channel;
     }
     const host = {

@@ -73,9 +73,30 @@ export class History {
     checkIntegers({ before }, 1);
     checkIntegers({ limit }, 1, PAGE_MAX);
     for (let requests = 1; ; requests++) {
-      const { messages, next } = await this.page(route, { ...query, before, limit }, signal);
-      before = Number(next?.match(/[?&]before=(\d+)/)?.[1]) || undefined;
+      const page = await this.page(route, { ...query, before, limit }, signal);
+      const { messages } = page;
+      before = nextBefore(page);
       if (messages.length > 0 || !before || requests === SCANS_MAX) return { messages, next: before };
+    }
+  }
+
+  /**
+   * Reads the page before a message. It is empty only at the beginning of the retained history.
+   * @param {Query} query
+   * @returns {Promise<Page>}
+   */
+  async older(query) {
+    try {
+      const page = await this.page("/messages", query);
+      const before = nextBefore(page);
+      // A node skips a bounded number of replies per request.
+      return page.messages.length === 0 && before ? this.older({ ...query, before }) : page;
+    } catch (thrown) {
+      const { problem, status } = /** @type {AccordError} */ (thrown);
+      if (problem === "/problems/gone") return { messages: [] };
+      // A cluster can omit replies only once its upgrade is finalized.
+      if (status === 501 && query.replies === false) return this.older({ ...query, replies: undefined });
+      throw thrown;
     }
   }
 
@@ -105,6 +126,11 @@ export class History {
   record(frame) {
     for (const frames of this.#recordings) if (frames.length <= RECORDED_MAX) frames.push(frame);
   }
+}
+
+/** @param {Page} page */
+function nextBefore({ next }) {
+  return Number(next?.match(/[?&]before=(\d+)/)?.[1]) || undefined;
 }
 
 /** @param {any} body */

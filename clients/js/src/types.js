@@ -154,6 +154,8 @@
  * @property {number | string} [after] Begin after this `seq` or `state.pos`. Wins over `history`.
  * @property {string} [era] The `state.era` that `after` belongs to. If it has changed, `gap` is emitted.
  * @property {number} [keep] Bound of `state.messages`, which `loadOlder` raises. Default: 1,000.
+ * @property {number} [keepReplies] Bound of the thread replies in `state.messages`. The oldest leave first, and
+ *   `loadOlder` skips the rest, so that long threads do not displace the other messages. Default: none.
  * @property {boolean} [state] Keep the channel's key-value state in `channel.values`.
  */
 
@@ -161,7 +163,7 @@
  * @typedef {object} ChannelState Immutable; a field that did not change keeps its identity.
  * @property {"joining" | "joined" | "closed"} status `closed` is final.
  * @property {import("./error.js").AccordError} [error] Why it is closed, or why joining or sending stalls.
- * @property {readonly Message[]} messages Oldest first, without gaps, each in its current form.
+ * @property {readonly Message[]} messages Oldest first, each in its current form. Only `keepReplies` leaves gaps.
  * @property {string} [pos] The position up to which all messages and changes have arrived.
  * @property {string} [era] Changes when a recovery may have reused numbers. Store it with `pos`.
  * @property {boolean} isCaughtUp Whether the history, the state and the replay of the latest join have arrived.

@@ -76,6 +76,33 @@ it("an older page gets the changes that overtook it, and none twice", async (t) 
   assert.deepEqual([channel.state.messages.length, channel.state.hasOlder], [4, false]);
 });
 
+it("`keepReplies` drops the oldest replies, skips them in older pages, and reports their changes", async (t) => {
+  const { accord, join, receive, answers, fetches } = await scripted(t);
+  const channel = await join({ keepReplies: 2 }, "100");
+  const seqs = () => channel.state.messages.map(({ seq }) => seq);
+  const changes = [];
+  channel.on("change", ({ seq }) => changes.push(seq));
+  for (let seq = 101; seq <= 106; seq++)
+    await receive("message", { seq, thread: seq === 103 ? undefined : 7 });
+  await receive("deleted", { seq: 104, pos: "106.1" });
+  assert.deepEqual([seqs(), changes], [[101, 103, 105, 106], [104]]);
+
+  answers.push(page([], "106.1", "?before=50"), page([{ seq: 7 }], "106.1", "?before=7"));
+  await channel.loadOlder(1);
+  assert.deepEqual([seqs(), channel.state.hasOlder], [[7, 103, 105, 106], true]);
+  assert.match(fetches().at(-1), /before=50&replies=false/);
+
+  // The cluster's upgrade is not finalized.
+  answers.push(Response.json({}, { status: 501 }), page([{ seq: 6, thread: 1 }, { seq: 1 }], "106.1"));
+  await channel.loadOlder(2);
+  assert.deepEqual([seqs(), channel.state.hasOlder], [[1, 7, 103, 105, 106], false]);
+  assert.doesNotMatch(fetches().at(-1), /replies/);
+
+  assert.throws(() => accord.channel(ID, ID, { history: 5 }), /lower keepReplies/);
+  channel.leave();
+  assert.equal(channel.state.status, "closed");
+});
+
 it("a page that too many frames overtake is read again", async (t) => {
   const { join, deliver, answers, tick } = await scripted(t);
   const channel = await join({}, "1");
