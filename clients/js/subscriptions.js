@@ -3,9 +3,8 @@
 import { AccordError } from "./accord.js";
 import { Emitter } from "./src/emitter.js";
 import { checkArgument, checkIntegers, parseId } from "./src/error.js";
-import { backoffMs, isTransient } from "./src/retry.js";
 import { Receipts } from "./subscriptions/receipts.js";
-import { Cluster, pause } from "./worker/cluster.js";
+import { Cluster, LEASE_MS_MAX, LEASE_MS_MIN } from "./worker/cluster.js";
 
 export * from "./subscriptions/types.js";
 
@@ -26,10 +25,6 @@ export * from "./subscriptions/types.js";
 
 /** @typedef {PullOptions & Pick<Options, "token" | "shuffle" | "timeoutMs">} ConsumerOptions */
 
-/** Below the idle timeout of common proxies. A frozen node delays a consumer by this and the request's timeout. */
-const PULL_WAIT_MS = 20_000;
-const LEASE_MS_MIN = 100;
-const LEASE_MS_MAX = 3_600_000;
 const DELAY_MS_MAX = 3_600_000;
 const EVENTS_MAX = 10_000;
 
@@ -141,21 +136,15 @@ export class Consumer extends Emitter {
 
   /** @returns {Promise<PulledBatch[]>} */
   async #pull() {
-    const { signal } = this.#stopping;
-    const body = { wait_ms: PULL_WAIT_MS, lease_ms: this.#leaseMs, events_max: this.#eventsMax };
-    const options = { body, waitMs: PULL_WAIT_MS, signal };
-    const isPull = (/** @type {any} */ answer) => Array.isArray(answer?.batches);
-    for (let failures = 0; !signal.aborted; failures++) {
-      try {
-        return (await this.#cluster.request(`${this.#path}/pull`, options, isPull)).batches;
-      } catch (error) {
-        if (signal.aborted) break;
-        if (!(error instanceof AccordError && isTransient(error))) throw error;
-        if (failures === 0 || this.hasListener("warning")) this.#warn("cannot pull, and retries", error);
-        await pause(backoffMs(failures), signal).catch(() => {});
-      }
-    }
-    return [];
+    const fields = { lease_ms: this.#leaseMs, events_max: this.#eventsMax };
+    const answer = await this.#cluster.poll(`${this.#path}/pull`, fields, {
+      signal: this.#stopping.signal,
+      isExpected: (body) => Array.isArray(body?.batches),
+      onRetry: (error, isFirst) => {
+        if (isFirst || this.hasListener("warning")) this.#warn("cannot pull, and retries", error);
+      },
+    });
+    return answer?.batches ?? [];
   }
 
   /**

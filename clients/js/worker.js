@@ -4,8 +4,8 @@ import { AccordError } from "./accord.js";
 import { agentPath } from "./agents/path.js";
 import { Emitter } from "./src/emitter.js";
 import { checkArgument, checkIntegers } from "./src/error.js";
-import { abortable, backoffMs, isTransient, withDeadline } from "./src/retry.js";
-import { Cluster, pause } from "./worker/cluster.js";
+import { abortable, withDeadline } from "./src/retry.js";
+import { Cluster, LEASE_MS_MAX, LEASE_MS_MIN } from "./worker/cluster.js";
 import { Run } from "./worker/run.js";
 
 export * from "./worker/job.js";
@@ -29,10 +29,6 @@ export * from "./worker/job.js";
  * @property {AccordError} warning A claim has failed, and will be retried.
  */
 
-/** Below the idle timeout of common proxies. A frozen node delays a worker by this and the request's timeout. */
-const CLAIM_WAIT_MS = 20_000;
-const LEASE_MS_MIN = 100;
-const LEASE_MS_MAX = 3_600_000;
 /** The default `lease_ms` of a webhook. */
 const WEBHOOK_LEASE_MS = 300_000;
 /** Well below the delay at which timers overflow. */
@@ -113,20 +109,16 @@ export class Worker extends Emitter {
    */
   async #claim(path, { concurrency, leaseMs }, handler) {
     const { signal } = this.#stopping;
-    const options = { body: { wait_ms: CLAIM_WAIT_MS, lease_ms: leaseMs }, waitMs: CLAIM_WAIT_MS, signal };
-    for (let failures = 0; !signal.aborted; ) {
-      try {
-        if (this.#handlers >= concurrency) await abortable(this.#freeSlot(), signal);
-        const claim = await this.#cluster.request(path, options, (body) => body === undefined || body?.lease);
-        failures = 0;
-        if (claim) this.#run(new Run(this.#cluster, claim, grantOf(claim)), handler);
-      } catch (error) {
-        if (signal.aborted) return;
-        if (!(error instanceof AccordError && isTransient(error))) throw error;
-        if (this.hasListener("warning")) this.emit("warning", error);
-        else if (failures === 0) console.error(`Accord cannot claim jobs, and retries. ${error.message}`);
-        await pause(backoffMs(failures++), signal).catch(() => {});
-      }
+    /** @type {(error: AccordError, isFirst: boolean) => void} */
+    const onRetry = (error, isFirst) => {
+      if (this.hasListener("warning")) this.emit("warning", error);
+      else if (isFirst) console.error(`Accord cannot claim jobs, and retries. ${error.message}`);
+    };
+    const isExpected = (/** @type {any} */ body) => body === undefined || body?.lease;
+    while (!signal.aborted) {
+      if (this.#handlers >= concurrency) await abortable(this.#freeSlot(), signal).catch(() => {});
+      const claim = await this.#cluster.poll(path, { lease_ms: leaseMs }, { signal, isExpected, onRetry });
+      if (claim) this.#run(new Run(this.#cluster, claim, grantOf(claim)), handler);
     }
   }
 

@@ -5,12 +5,16 @@ import { checkIntegers, errorOf, AccordError as SourceError } from "../src/error
 import { Nodes } from "../src/nodes.js";
 import { Reachability } from "../src/reachability.js";
 import { request } from "../src/rest.js";
-import { abortable } from "../src/retry.js";
+import { abortable, backoffMs, isTransient } from "../src/retry.js";
 import { Tokens } from "../src/tokens.js";
 
 /** @import { Options, RequestOptions } from "../accord.js" */
 
+export const LEASE_MS_MIN = 100;
+export const LEASE_MS_MAX = 3_600_000;
 const TIMEOUT_MS_MAX = 3_600_000;
+/** Below the idle timeout of common proxies. A frozen node delays a poll by this and the request's timeout. */
+const POLL_WAIT_MS = 20_000;
 
 export class Cluster {
   #settings;
@@ -44,6 +48,29 @@ export class Cluster {
     } catch (error) {
       // accord.js is a bundle with its own copy of the class, and applications test against that one.
       throw error instanceof SourceError ? Object.setPrototypeOf(error, AccordError.prototype) : error;
+    }
+  }
+
+  /**
+   * Waits for work, through any outage. Returns nothing once `signal` is aborted.
+   * @param {string} path
+   * @param {object} fields
+   * @param {object} options
+   * @param {AbortSignal} options.signal
+   * @param {import("../src/rest.js").Expected} options.isExpected
+   * @param {(error: AccordError, isFirst: boolean) => void} options.onRetry
+   */
+  async poll(path, fields, { signal, isExpected, onRetry }) {
+    const options = { body: { wait_ms: POLL_WAIT_MS, ...fields }, waitMs: POLL_WAIT_MS, signal };
+    for (let failures = 0; !signal.aborted; failures++) {
+      try {
+        return await this.request(path, options, isExpected);
+      } catch (error) {
+        if (signal.aborted) return;
+        if (!(error instanceof AccordError && isTransient(error))) throw error;
+        onRetry(error, failures === 0);
+        await pause(backoffMs(failures), signal).catch(() => {});
+      }
     }
   }
 }
