@@ -18,11 +18,15 @@ tools="$ACCORD_CACHE/tools"
 lacks_nginx() { ! have nginx && [[ ! -x "$tools/nginx/usr/sbin/nginx" ]]; }
 lacks_promtool() { ! have promtool && [[ ! -x "$tools/prometheus/usr/bin/promtool" ]]; }
 lacks_browser() { ! have chromium && ! have google-chrome; }
+# The browser tests need far less CPU time with this build of Chromium. Not every distribution has it.
+readonly SHELL_PACKAGE=chromium-headless-shell
+lacks_shell() { ! have "$SHELL_PACKAGE" && apt-cache show "$SHELL_PACKAGE" >/dev/null 2>&1; }
 # Only root runs the tests in network namespaces.
 lacks_ip() { [[ "$(id -u)" == 0 ]] && ! have ip; }
 
 packages=()
 if lacks_browser; then packages+=(chromium); fi
+if lacks_shell; then packages+=("$SHELL_PACKAGE"); fi
 if lacks_ip; then packages+=(iproute2); fi
 
 # from_conda NAME PROGRAM PACKAGE: installs a package's self-contained program as tools/NAME/bin/PROGRAM.
@@ -77,6 +81,8 @@ fi
 if [[ -n "$prefix" ]]; then
     # A new machine's package lists are empty.
     apt "$prefix" update -qq || true
+    # On a terminal, the next run asks about it.
+    if [[ ! -t 0 ]] && lacks_shell; then packages+=("$SHELL_PACKAGE"); fi
 fi
 
 # Only unpacks a Debian package, because installing it would start a server.

@@ -14,7 +14,7 @@ readonly SUITES=(rust sim answers openapi python install tools js web assistant 
 readonly BUILD=(--workspace --features accord/planted-bugs ${CI:+--locked})
 
 logs="$CARGO_TARGET_DIR/test-logs"
-export ACCORD="$CARGO_TARGET_DIR/debug/accord" ACCORD_SKIPPED="$logs/skipped"
+export ACCORD="$CARGO_TARGET_DIR/debug/accord" ACCORD_SKIPPED="$logs/skipped" ACCORD_TEST_LOGS="$logs"
 # The Rust tests record sample responses here, and the suite `answers` validates them.
 answers="$CARGO_TARGET_DIR/answers"
 PATH="$ACCORD_CACHE/tools/cargo-nextest/bin:$PATH:$ACCORD_CACHE/tools/nginx/usr/sbin:$ACCORD_CACHE/tools/seaweedfs/bin"

@@ -7,9 +7,10 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
-import { after, before, test } from "node:test";
+import { after, afterEach, before, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
+import { keepFailure } from "../../clients/js/test/support/failure.js";
 import { PATIENCE_MS, until } from "../../clients/js/test/support/until.js";
 
 const requests = [];
@@ -48,6 +49,8 @@ before(async () => {
   await page.goto(url);
   await page.waitForFunction(() => document.querySelector("form").onsubmit);
 });
+
+afterEach((t) => t.passed || keepFailure(browser));
 
 after(async () => {
   backend?.kill();
@@ -116,11 +119,16 @@ test("an answer continues through a page reload and the death of its leader", as
 });
 
 test("Stop interrupts the answer and cancels the request to the model", async () => {
+  const earlier = await ask("Say hello.");
+  earlier.chunk({ content: "Hello." }, "stop");
+  earlier.response.end("data: [DONE]\n\n");
+  await seeAnswer("Hello.");
   const { body, response, chunk } = await ask("Go on forever.");
-  assert.deepEqual(
-    body.messages.map(({ role }) => role),
-    ["user", "assistant", "user"],
-  );
+  assert.deepEqual(body.messages.slice(-3), [
+    { role: "user", content: "Say hello." },
+    { role: "assistant", content: "Hello." },
+    { role: "user", content: "Go on forever." },
+  ]);
   chunk({ content: "Once" });
   await seeAnswer("Once …");
   await page.getByRole("button", { name: "Stop" }).click();

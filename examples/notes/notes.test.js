@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { after, before, test } from "node:test";
+import { becomes } from "../../clients/js/test/support/clients.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { inspect, startExample } from "../shared/testing.js";
 
@@ -76,7 +77,7 @@ test("editors see each other's text, names and cursors, and undo only their own 
   await first.locator(".cm-ySelectionInfo").getByText(name).waitFor();
   await first.locator(".cm-ySelection").getByText("dinner").waitFor();
   await second.locator(".cm-ySelectionInfo").waitFor();
-  assert.equal(await first.locator("#people li").count(), 2);
+  await becomes(() => first.locator("#people li").count(), 2);
   await inspect(first, "notes");
   await second.emulateMedia({ colorScheme: "dark" });
   await second.setViewportSize({ width: 375, height: 720 });
@@ -133,7 +134,8 @@ test("three editors converge through a 1 MB paste, a time offline and a leader k
   const digest = (text) => `${text.length} ${createHash("sha256").update(text).digest("hex")}`;
   assert.equal(digest(await converge(pages)), digest(expected));
   await restart();
-  assert.equal(digest(await textOf(await openEditor(t, paster.url()))), digest(expected));
+  const newcomer = await openEditor(t, paster.url());
+  await becomes(async () => digest(await textOf(newcomer)), digest(expected));
 });
 
 test("a note that is too large shows an error until the paste is undone", async (t) => {
@@ -146,5 +148,5 @@ test("a note that is too large shows an error until the paste is undone", async 
   await status(page, /^Saved$/);
   assert.equal(await page.getByRole("alert").textContent(), "");
   await page.reload();
-  assert.equal(await textOf(page), "Short");
+  await becomes(() => textOf(page), "Short");
 });

@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { promisify } from "node:util";
 import { AXE_PATH, launchBrowser } from "../../clients/js/test/support/browser.js";
 import { freePort } from "../../clients/js/test/support/cluster.js";
+import { keepFailure, logs } from "../../clients/js/test/support/failure.js";
 import { PATIENCE_MS, until } from "../../clients/js/test/support/until.js";
 
 const PORTS = 7;
@@ -27,6 +28,10 @@ export async function startExample(name, env = {}) {
     });
   let browser;
   const errors = [];
+  /** The tests that have closed their first page. */
+  const ended = new Set();
+  logs.set("example", () => output);
+  logs.set("cluster", () => readFileSync(join(folder, "cluster.log"), "utf8"));
 
   function start() {
     child = spawn(join(import.meta.dirname, "../run"), [name, "--port", port, "--data-dir", folder], {
@@ -77,7 +82,11 @@ export async function startExample(name, env = {}) {
     /** Opens a page as a new guest. `prepare` runs before it loads. */
     async open(t, address = url, prepare = () => {}) {
       const page = await browser.newPage({ viewport: { width: 1000, height: 720 } });
-      t.after(() => page.close());
+      t.after(async () => {
+        if (!t.passed && !ended.has(t)) await keepFailure(browser);
+        ended.add(t);
+        await page.close();
+      });
       page.setDefaultTimeout(PATIENCE_MS);
       page.on("pageerror", (error) => errors.push(error.stack));
       await prepare(page);

@@ -5,7 +5,7 @@ import { createHmac } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
-import { connect } from "../../clients/js/test/support/clients.js";
+import { becomes, connect } from "../../clients/js/test/support/clients.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { inspect, startExample } from "../shared/testing.js";
 
@@ -74,7 +74,7 @@ describe("with long turns", () => {
     await see(x, "A seat is free");
     await x.getByRole("button", { name: "Play again" }).click();
     await see(o, "Your turn");
-    assert.equal(await board(x), ".........");
+    await becomes(() => board(x), ".........");
     await restart();
   });
 

@@ -18,8 +18,10 @@ before(async () => {
   await once(model.listen(0, "127.0.0.1"), "listening");
   const url = `http://127.0.0.1:${model.address().port}/v1`;
   const agent = `[[agent]]\nname = 'ask'\nkind = 'openai'\nmodel = 'sample'\nbase_url = '${url}'\nconcurrency = 1\n`;
+  // A test holds an answer open while it looks at the page.
+  const patience = "idle_timeout_ms = 600000\n";
   browser = await launchBrowser();
-  cluster = await startCluster({ size: 1, config: WEB_SECTION + BUILTIN_AGENT + agent });
+  cluster = await startCluster({ size: 1, config: WEB_SECTION + BUILTIN_AGENT + agent + patience });
 });
 after(() => Promise.all([browser?.close(), cluster?.stop()]));
 

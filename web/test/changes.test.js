@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
+import { becomes } from "../../clients/js/test/support/clients.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { WEB_SECTION } from "./support/dev.js";
 import {
@@ -13,12 +14,14 @@ import {
   committed,
   DESKTOP,
   editor,
+  focused,
   gone,
   inspect,
   message,
   PHONE,
   say,
   see,
+  shows,
 } from "./support/page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -35,7 +38,6 @@ const linkTo = ({ server, id }) => `${cluster.urls[0]}/#/chat/${server}/${id}`;
 const post = (channel, fields) => cluster.request(`${channel.path}/messages`, { username: "bea", ...fields });
 const change = (channel, method, path, body) =>
   cluster.request(`${channel.path}/messages/${path}?username=bea`, body, method);
-const focused = (locator) => locator.and(locator.page().locator(":focus")).waitFor();
 
 test("messages are edited, reacted to, streamed and deleted, by keyboard too", async () => {
   const channel = await cluster.channel();
@@ -129,6 +131,58 @@ test("a thread has its own pane and draft, and does not crowd out the channel", 
     assert.equal(await editor(page).inputValue(), "");
     await click(page, "2 replies");
     assert.equal(await field.inputValue(), "Pizza, then");
+  });
+});
+
+test("new replies in an old thread are pointed out until it is opened", async () => {
+  const channel = await cluster.channel();
+  const unread = async () =>
+    (await cluster.request("/api/me/channels?username=ada")).find(({ id }) => id === channel.id).unread;
+  await post(channel, { message: "May I ship on Friday?", username: "ada" });
+  await Promise.all(Array.from({ length: 60 }, () => post(channel, { message: "The build is green" })));
+  await post(channel, { message: "Already read", thread: 2 });
+  await cluster.request(`${channel.path}/members/ada`, undefined, "PUT");
+  await post(channel, { message: "Legal has not signed", thread: 1 });
+  await post(channel, { message: "My own reply", thread: 3, username: "ada" });
+  await browse(browser, "about:blank", async (page) => {
+    const notices = page.locator(".new-thread .quote");
+    await page.addInitScript(() => sessionStorage.setItem("accord.page.name", "ada"));
+    await page.goto(linkTo(channel));
+    await shows(notices, ["bea: Legal has not signed"]);
+    await becomes(unread, 0);
+    await inspect(page, "new-replies");
+    await click(page, "New in a thread");
+    await see(page.getByRole("log", { name: "Replies" }), "Legal has not signed");
+    await click(page, "Close thread");
+    await shows(notices, []);
+    const { seq } = await post(channel, { message: "Now they have", thread: 1 });
+    await shows(notices, ["bea: Now they have"]);
+    await change(channel, "DELETE", seq);
+    await shows(notices, []);
+  });
+});
+
+test("an emoji is one reaction with and without a variation selector", async () => {
+  const channel = await cluster.channel();
+  const stored = async () => (await cluster.messages(channel))[0].reactions.map(({ key, count }) => [key, count]);
+  const react = (username, key) =>
+    cluster.request(
+      `${channel.path}/messages/1/reactions/${encodeURIComponent(key)}?username=${username}`,
+      undefined,
+      "PUT",
+    );
+  await post(channel, { message: "Shipped" });
+  await react("bea", "👍\ufe0f");
+  await react("ada", "👍");
+  await browse(browser, "about:blank", async (page) => {
+    const chips = page.locator(".reaction");
+    await page.addInitScript(() => sessionStorage.setItem("accord.page.name", "ada"));
+    await page.goto(linkTo(channel));
+    await shows(chips, ["👍\ufe0f 2"]);
+    await page.locator('.reaction[aria-pressed="true"]').click();
+    await shows(chips, ["👍\ufe0f 1"]);
+    await act(message(page, 1), "React with 👍");
+    await becomes(stored, [["👍\ufe0f", 2]]);
   });
 });
 
@@ -228,7 +282,7 @@ test("channels and servers are renamed, trimmed and deleted, here and elsewhere"
     await click(question, "Delete");
     await see(page.getByRole("log"), "renamed from #general to #releases");
     await see(page.getByRole("log"), "Older messages have expired. The newest 2 messages are kept for 36 hours.");
-    assert.deepEqual(await committed(page).allTextContents(), ["two", "three"]);
+    await shows(committed(page), ["two", "three"]);
     await see(page.getByRole("heading", { level: 1 }), MARKUP);
     assert.equal(await page.title(), "#releases · Accord");
     await inspect(page, "trimmed", [DESKTOP]);
@@ -247,6 +301,8 @@ test("channels and servers are renamed, trimmed and deleted, here and elsewhere"
     await click(dialog, "Delete");
     await see(page, "No channels yet");
 
+    // The dialog reads the usage once, and that is measured in the background.
+    await becomes(() => cluster.request(`${server}/usage`), { stored_bytes: 0, channels: 0, messages: 0 });
     await click(page, "Server settings");
     await see(dialog, "Stores 0 B: 0 messages in 0 channels.");
     await dialog.getByText("Quota", { exact: true }).click();

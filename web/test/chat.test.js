@@ -9,7 +9,19 @@ import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { WEB_SECTION } from "./support/dev.js";
-import { answerDialog, browse, click, committed, editor, follow, inspect, say, see, write } from "./support/page.js";
+import {
+  answerDialog,
+  browse,
+  click,
+  committed,
+  editor,
+  follow,
+  holds,
+  inspect,
+  say,
+  see,
+  write,
+} from "./support/page.js";
 
 let browser;
 let cluster;
@@ -108,7 +120,7 @@ test("a channel keeps its draft and counts unread messages while another is show
     assert.equal(await editor(page).inputValue(), "");
     await cluster.post(channel, "meanwhile");
     await follow(page, /general\s*1\s*unread/);
-    await until("the draft", async () => (await editor(page).inputValue()) === "two\nlines");
+    await holds(editor(page), "two\nlines");
     await click(page, "New server");
     await answerDialog(page, "x");
     await page.getByRole("dialog").getByRole("alert").waitFor();
@@ -139,14 +151,15 @@ test("Cancel aborts scheduling, and a second attempt makes no second message", a
   const when = new Date(Date.now() + 86_400_000).toISOString().slice(0, 16);
   const scheduled = async () => (await cluster.request(`${channel.path}/scheduled`)).length;
   await browse(browser, linkTo(channel), async (page) => {
-    let requests = 0;
-    // The first request arrives, but its answer does not.
-    await page.route("**/messages", (route) => (requests++ ? route.continue() : route.fetch()));
+    let isCancelled = false;
+    // Until then, requests arrive, but their answers do not.
+    await page.route("**/messages", (route) => (isCancelled ? route.continue() : route.fetch()));
     await editor(page).fill("once");
     await click(page, "Send later");
     await answerDialog(page, when);
     await until("the first attempt", scheduled);
     await click(page, "Cancel");
+    isCancelled = true;
     await see(page.getByRole("list", { name: "Scheduled" }), "once");
     assert.equal(await editor(page).inputValue(), "once");
     await click(page, "Send later");
@@ -163,8 +176,7 @@ test("a change of name keeps the draft and what is not confirmed", async () =>
     await page.evaluate(() => {
       const { send } = WebSocket.prototype;
       WebSocket.prototype.send = function (text) {
-        if (text.includes("lost once")) WebSocket.prototype.send = send;
-        else send.call(this, text);
+        if (window.isRepaired || !text.includes("lost once")) send.call(this, text);
       };
     });
     await write(page, "lost once");
@@ -172,7 +184,10 @@ test("a change of name keeps the draft and what is not confirmed", async () =>
     await click(page, "Change name");
     await answerDialog(page, "ada");
     await see(page.getByRole("log"), "May have been sent");
-    assert.equal(await editor(page).inputValue(), "draft");
+    await holds(editor(page), "draft");
+    await page.evaluate(() => {
+      window.isRepaired = true;
+    });
     await click(page, "Change name");
     await answerDialog(page, name);
     await see(committed(page), "lost once");

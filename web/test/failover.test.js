@@ -1,6 +1,5 @@
 // The first minutes with `accord dev`, from the link that it prints.
 
-import assert from "node:assert/strict";
 import { after, before, beforeEach, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { until } from "../../clients/js/test/support/until.js";
@@ -16,6 +15,7 @@ import {
   PHONE,
   say,
   see,
+  shows,
   write,
 } from "./support/page.js";
 
@@ -25,15 +25,7 @@ before(async () => {
   browser = await launchBrowser();
   dev = await startDev();
 });
-// The test before may have just restarted node 1.
-beforeEach(() =>
-  until("node 1 to be ready", () =>
-    fetch(`${dev.link}readyz`).then(
-      ({ ok }) => ok,
-      () => false,
-    ),
-  ),
-);
+beforeEach(() => dev.heal());
 after(() => Promise.all([browser?.close(), dev?.stop()]));
 
 async function rename(page, name) {
@@ -83,7 +75,7 @@ test("two windows chat on while nodes are killed by their buttons", () =>
     for (const page of [ada, bea]) {
       await see(committed(page), lines[4]);
       await page.getByText("On its way").waitFor({ state: "detached" });
-      assert.deepEqual(await page.locator(".text").allTextContents(), lines);
+      await shows(page.locator(".text"), lines);
     }
 
     await ada.setViewportSize(PHONE);

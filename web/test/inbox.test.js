@@ -56,6 +56,7 @@ test("the inbox follows new messages and mentions, and mutes and marks channels"
     await follow(page, "Inbox");
     await click(page, "Actions for plans");
     await click(page, "Mark as unread");
+    await see(list(page, "Channels"), "marked as unread");
     await page.reload();
     await see(list(page, "Channels"), "marked as unread");
     await follow(list(page, "Channels"), "plans");

@@ -6,7 +6,7 @@ import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { WEB_SECTION } from "./support/dev.js";
-import { browse, click, editor, message, say, see } from "./support/page.js";
+import { browse, click, committed, editor, message, say, see, shows } from "./support/page.js";
 
 const DRAWN_MAX = 300;
 
@@ -106,6 +106,27 @@ test("a channel opens at its first unread message, also if that is far above the
     assert.ok((await message(page, 2).boundingBox()).y > 0);
     await click(page, "Jump to newest");
     await until("all to be read", async () => (await mark()) === 401);
+  });
+});
+
+test("a thread with very many replies displaces no other message, and those stay current", async () => {
+  const channel = await cluster.channel();
+  const texts = ["before", "root"];
+  for (const text of texts) await cluster.post(channel, text);
+  await postMany(channel, 800, 2);
+  await browse(browser, "about:blank", async (page) => {
+    const reads = [];
+    page.on("request", (request) => request.url().includes("/messages?") && reads.push(request.url()));
+    await page.goto(linkTo(channel));
+    await see(message(page, 2), "800 replies");
+    await see(page, "beginning of the channel");
+    assert.match(reads.at(-1), /replies=false/);
+    assert.ok(reads.length < 10, reads.join("\n"));
+
+    await postMany(channel, 50, 2);
+    await see(message(page, 2), "850 replies");
+    await cluster.request(`${channel.path}/messages/1?username=sample-poster`, { message: "edited" }, "PATCH");
+    await shows(committed(page), ["edited (edited)", "root"]);
   });
 });
 

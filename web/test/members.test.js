@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
+import { becomes } from "../../clients/js/test/support/clients.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { WEB_SECTION } from "./support/dev.js";
@@ -55,6 +56,7 @@ async function choose(page, member, action) {
 }
 
 test("a newcomer's invitation, removal and return appear without a reload", async () => {
+  await cluster.heal();
   const { server } = await cluster.channel();
   const channels = `/api/servers/${server}/channels`;
   const { id } = await cluster.request(channels, { name: "onboarding", private: true });
@@ -121,7 +123,7 @@ test("three browsers hold a direct conversation and a private channel through a 
     assert.equal(await bea.locator("[onerror]").count(), 0);
 
     await say(eve, "anyone here?");
-    assert.deepEqual(await list(eve, "Channels").getByRole("link").allInnerTexts(), ["general"]);
+    await becomes(() => list(eve, "Channels").getByRole("link").allInnerTexts(), ["general"]);
     assert.equal(await list(eve, "Direct messages").getByRole("link").count(), 0);
     for (const link of links) {
       await eve.goto(link);
@@ -132,6 +134,7 @@ test("three browsers hold a direct conversation and a private channel through a 
     assert.match(received.join(), /anyone here/);
     assert.doesNotMatch(received.join(), /secret|plans/);
 
+    await see(list(bea, "Direct messages"), MARKUP);
     await choose(ada, "Bea", "Block…");
     await click(dialog(ada), "Block");
     await see(ada, "You blocked");
@@ -171,7 +174,11 @@ test("a guest's mark advances only to messages in view, in a visible tab", async
     assert.equal(await firstNew(page), "2");
     const { read_seq } = await until("a first mark", async () => (await mark()).read_seq > 1 && mark());
     assert.ok((await message(page, read_seq).boundingBox()).y < DESKTOP.height);
-    await see(list(page, "Channels"), `${80 - read_seq} unread`);
+    await until("the badge to match the mark", async () =>
+      list(page, "Channels")
+        .getByText(`${80 - (await mark()).read_seq} unread`)
+        .isVisible(),
+    );
     await inspect(page, "unread", [DESKTOP]);
     await click(page, "Jump to newest");
     await isRead(80);
@@ -213,7 +220,7 @@ test("guests join the public channels that they open, and talk in private, on a 
     await page.keyboard.press("Escape");
     await open.post(channel, "meanwhile");
     await page.getByTitle("Unread messages").click();
-    assert.equal(await list(page, "Direct messages").getByRole("link").count(), 1);
+    await becomes(() => list(page, "Direct messages").getByRole("link").count(), 1);
     await inspect(page, "badges", [PHONE]);
     await follow(page, /general\s*1\s*unread/);
     await see(page.getByRole("log"), "New messages");

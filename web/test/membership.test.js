@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { promisify } from "node:util";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
+import { until } from "../../clients/js/test/support/until.js";
 import { startDev } from "./support/dev.js";
 import { browse, click, follow, gone, inspect, say, see } from "./support/page.js";
 
@@ -52,10 +53,20 @@ test("the view shows the last scrub, and a node's repair of a damaged file", () 
     const bytes = readFileSync(file);
     bytes[0] ^= 1;
     writeFileSync(file, bytes);
-    const repaired = scrub();
     const card = page.getByRole("region", { name: "Node 2", exact: true });
-    await see(card, "Damaged: 1 file");
-    await repaired;
+    // The node reports the damage only for seconds, so the page gets that report until it has shown it.
+    const nodeReport = `${dev.link}api/cluster`;
+    const findDamage = async () => {
+      const report = await (await fetch(nodeReport)).json();
+      return report.nodes.some(({ scrub }) => scrub?.files_damaged > 0) && report;
+    };
+    const showDamage = async () => {
+      const json = await until("the damage", findDamage);
+      await page.route(nodeReport, (route) => route.fulfill({ json }));
+      await see(card, "Damaged: 1 file");
+      await page.unroute(nodeReport);
+    };
+    await Promise.all([scrub(), showDamage()]);
     await see(card, "Repaired: 1 file");
     await see(page, "All is well");
   }));

@@ -73,6 +73,7 @@ test("an invited person joins, is mentioned, searches, outlasts an expiry and a 
       const firstRequest = bea.waitForRequest((request) => request.headers().authorization);
       await signInAs(bea, "bea");
       const { authorization } = (await firstRequest).headers();
+      provider.tokenSeconds = 3600;
       await see(bea, "You join as bea");
       assert.equal(await list(bea, "Servers").getByRole("link").count(), 0);
       await click(bea, "Accept invitation");
@@ -115,8 +116,10 @@ test("an invited person joins, is mentioned, searches, outlasts an expiry and a 
       await click(ada, "Remove");
       await gone(list(ada, "Server members"), "BEA");
       await see(bea, "You no longer have access to this server");
+      const traces = /secret|Workshop|general|ADA/;
+      await gone(bea, traces);
       await inspect(bea, "removed");
-      const assertBlank = async () => assert.doesNotMatch(await bea.textContent("body"), /secret|Workshop|general|ADA/);
+      const assertBlank = async () => assert.doesNotMatch(await bea.textContent("body"), traces);
       await assertBlank();
       for (const hash of [direct, `${general}/1`]) {
         await click(bea, "Continue");
@@ -150,6 +153,7 @@ test("a manager closes a server, pages through its members and revokes a link, a
     await click(page, "Server members");
     await click(dialog(page, "Server members"), "Add members");
     await answerDialog(page, "bea");
+    await see(list(page, "Server members"), "bea");
     await click(page, "Next");
     await see(list(page, "Server members"), "user-59");
     await click(page, "Previous");
@@ -182,6 +186,7 @@ test("a block folds a user's messages, and holds in a new window until it is lif
     return (await fetch(`${cluster.urls[0]}/api/servers/${channel.server}/direct`, request)).status;
   };
   await browseAs("cyrus", {}, linkTo(channel), async (page) => {
+    await see(committed(page), "unwanted");
     await list(page, "Members").getByRole("button", { name: "eve" }).click();
     await click(page, "Block…");
     await click(page, "Block");

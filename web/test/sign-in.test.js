@@ -6,7 +6,7 @@ import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { until } from "../../clients/js/test/support/until.js";
 import { WEB_SECTION } from "./support/dev.js";
-import { browse, click, committed, editor, follow, inspect, say, see, write } from "./support/page.js";
+import { browse, click, committed, editor, follow, holds, inspect, say, see, write } from "./support/page.js";
 import { authSection, CLIENT_ID, signInAs, startProvider } from "./support/provider.js";
 
 let browser;
@@ -92,7 +92,7 @@ test("a session outlasts a reload and an outage of the provider, and ends at its
     });
     await click(page, "Sign in");
     await click(page, "Continue");
-    assert.equal(await editor(page).inputValue(), "my draft");
+    await holds(editor(page), "my draft");
   }));
 
 test("signing out revokes the refresh token, and ends the provider's session", () =>

@@ -1,7 +1,7 @@
 // Both pages on a cluster that asks for tokens.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, before, beforeEach, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
 import { WEB_SECTION } from "./support/dev.js";
@@ -14,6 +14,7 @@ before(async () => {
   cluster = await startCluster({ tokens: true, auth: "cookie = 'session'", config: WEB_SECTION });
   await cluster.channel();
 });
+beforeEach(() => cluster.heal());
 after(() => Promise.all([browser?.close(), cluster?.stop()]));
 
 test("a token signs in, and holds on the next node", () =>

@@ -11,7 +11,9 @@ import {
   click,
   committed,
   editor,
+  focused,
   follow,
+  holds,
   inspect,
   message,
   PHONE,
@@ -31,7 +33,6 @@ after(() => Promise.all([browser?.close(), cluster?.stop()]));
 
 const linkTo = ({ server, id }) => `${cluster.urls[0]}/#/chat/${server}/${id}`;
 const replyField = (page) => page.getByRole("textbox", { name: "Reply" });
-const focused = (locator) => locator.and(locator.page().locator(":focus")).waitFor();
 
 function browseAsAda(url, body, device) {
   const signedIn = async (page) => {
@@ -47,7 +48,7 @@ test("a phone's return key breaks the line, and the draft survives a reload", as
     await editor(page).tap();
     await page.keyboard.type("milk\nbread");
     await page.reload();
-    assert.equal(await editor(page).inputValue(), "milk\nbread");
+    await holds(editor(page), "milk\nbread");
     await click(page, "Send");
     await act(message(page, 1), "Edit");
     await page.keyboard.type("\neggs");
@@ -56,6 +57,7 @@ test("a phone's return key breaks the line, and the draft survives a reload", as
     const texts = (await cluster.messages(channel)).map((stored) => stored.message);
     assert.deepEqual(texts, ["milk\nbread\neggs"]);
     await page.reload();
+    await see(committed(page), "eggs");
     assert.equal(await editor(page).inputValue(), "");
   };
   await browseAsAda(linkTo(channel), body, TOUCH_PHONE);

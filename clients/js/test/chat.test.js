@@ -36,8 +36,10 @@ describe("a chat", () => {
   it("shows who is present, who types, and an agent's growing answer", async () => {
     const [a, b] = [await join("sample-a"), await join("sample-b")];
     await a.waitForFunction(() => String(channel.state.presence.users) === "sample-a,sample-b");
+    // Typing fades within seconds, so a listener records it.
+    await a.evaluate(() => void channel.on("state", ({ typing }) => (window.typist ??= typing[0])));
     await b.evaluate(() => channel.sendTyping());
-    await a.waitForFunction(() => String(channel.state.typing) === "sample-b");
+    await a.waitForFunction(() => window.typist === "sample-b");
     await b.evaluate(() => channel.send("/ask why?"));
     await until("the question", () => completion);
     say("🙂 Because");

@@ -4,6 +4,7 @@ import { build } from "esbuild";
 import { createElement } from "react";
 import { renderToString } from "react-dom/server";
 import { useChannel, useConnection, useMemberships, useSignals, useThread, useValues } from "../react.js";
+import { becomes } from "./support/clients.js";
 import { until } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
 
@@ -72,7 +73,7 @@ describe("the hooks", () => {
     await cluster.request(`${channel.path}/messages`, { username: "sample-b", message: "reply", thread: 1 });
     await page.getByRole("button", { name: "👍 0" }).click();
     await page.getByRole("button", { name: "👍 1" }).waitFor();
-    assert.deepEqual(await page.locator("li").allTextContents(), ["reply 👍 1", "root", "reply"]);
+    await becomes(() => page.locator("li").allTextContents(), ["reply 👍 1", "root", "reply"]);
   });
 
   it("show values and signals beside the history", async () => {

@@ -229,7 +229,7 @@ describe("a worker", () => {
   });
 
   it("renews the lease of a silent handler, and aborts it when the job is cancelled", async (t) => {
-    const { ends } = work(t, (job) => once(job.signal, "abort").then(() => "late"), { leaseMs: 3_000 });
+    const { ends } = work(t, (job) => once(job.signal, "abort").then(() => "late"), { leaseMs: 15_000 });
     const command = await cluster.post(channel, "/bot");
     const { lease_expires_at } = await reaches(command, "running");
     await until("a renewal", async () => (await jobOf(command)).lease_expires_at > lease_expires_at);

@@ -108,19 +108,19 @@ def test_a_logging_handler_posts_only_the_records_of_the_program(run, channel):
 
 
 def test_a_token_function_may_log_during_a_handlers_post(run):
-    program = f"""
+    # The node's refusal of the token proves that the function has returned.
+    program = """
         async def token():
             logging.warning("fetching a token")
             return "sample"
-        channel = Accord("http://127.0.0.1:{free_ports(1)[0]}", token=token, timeout=0.3)
-        channel = channel.channel(*IDS)
+        channel = Accord(URL, token=token, timeout=None).channel(*IDS)
         logging.basicConfig(level="INFO", handlers=[ToChannel()])
         try:
             logging.warning("lost")
-        except UnavailableError as error:
-            print(error.key is not None)
+        except UnauthenticatedError as error:
+            print(error.status)
     """
-    assert run(HANDLER, program) == "True\n"
+    assert run(HANDLER, program) == "401\n"
 
 
 def test_an_async_logging_handler_does_not_feed_itself(run, channel):

@@ -4,7 +4,11 @@ import sys
 from importlib import metadata, resources
 from pathlib import Path
 
+import pytest
 
+
+# The limit is per program, because these take as long as ten tests.
+@pytest.mark.timeout(0)
 def test_the_examples_run_as_printed(cluster):
     readme = (Path(__file__).parent.parent / "README.md").read_text()
     readme = re.sub(r"http://127.0.0.1:808(\d)", lambda url: cluster.urls[int(url[1]) - 1], readme)
@@ -12,7 +16,8 @@ def test_the_examples_run_as_printed(cluster):
     script, bot, events, changes, stream, worker, mail, state, private, logs = examples
 
     def run(code):
-        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
+        command = [sys.executable, "-c", code]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=180)
         assert (done.returncode, done.stderr) == (0, "")
         return done.stdout
 

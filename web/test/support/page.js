@@ -4,11 +4,16 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { AXE_PATH } from "../../../clients/js/test/support/browser.js";
+import { becomes } from "../../../clients/js/test/support/clients.js";
+import { keepFailure } from "../../../clients/js/test/support/failure.js";
 import { PATIENCE_MS } from "../../../clients/js/test/support/until.js";
 
 export const DESKTOP = { width: 1280, height: 780 };
 export const PHONE = { width: 360, height: 740 };
 export const TOUCH_PHONE = { viewport: PHONE, isMobile: true, hasTouch: true };
+
+/** The errors whose evidence an inner call of `browse` has kept. */
+const reported = new Set();
 
 /** Runs a test in a browser profile of its own, which fails on an uncaught error or a violation of the CSP. */
 export async function browse(browser, url, body, device = {}) {
@@ -41,7 +46,9 @@ export async function browse(browser, url, body, device = {}) {
     await body(page);
     assert.deepEqual(errors, []);
   } catch (error) {
-    console.error(errors, (await page.innerText("body")).slice(-1500));
+    if (errors.length > 0) console.error(errors);
+    if (!reported.has(error)) await keepFailure(browser);
+    reported.add(error);
     throw error;
   } finally {
     await context.close();
@@ -55,6 +62,11 @@ export const editor = (page) => page.getByRole("textbox", { name: "Message" });
 export const gone = (page, text) => page.getByText(text).first().waitFor({ state: "detached" });
 export const message = (page, seq) => page.getByRole("log", { name: "Messages" }).locator(`[data-seq="${seq}"]`);
 export const committed = (page) => page.locator("[data-seq] .text");
+
+/** Waits until the locator's elements have exactly these texts. */
+export const shows = (locator, texts) => becomes(() => locator.allTextContents(), texts);
+export const holds = (field, value) => becomes(() => field.inputValue(), value);
+export const focused = (locator) => locator.and(locator.page().locator(":focus")).waitFor();
 
 export async function write(page, text) {
   await editor(page).fill(text);

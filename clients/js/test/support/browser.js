@@ -8,10 +8,12 @@ import { chromium } from "playwright-core";
 /** The script of axe-core, for tests outside this folder. */
 export const AXE_PATH = createRequire(import.meta.url).resolve("axe-core/axe.min.js");
 
+/** The full browser builds a window for each profile, which takes ten times the CPU time of the headless shell. */
+const PROGRAMS = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
+
 export function launchBrowser() {
-  const candidates = process.env.PATH.split(delimiter).flatMap((folder) =>
-    ["chromium", "chromium-browser", "google-chrome"].map((name) => join(folder, name)),
-  );
+  const folders = process.env.PATH.split(delimiter);
+  const candidates = PROGRAMS.flatMap((name) => folders.map((folder) => join(folder, name)));
   const executablePath = process.env.CHROMIUM ?? candidates.find(existsSync);
   if (!executablePath)
     throw new Error("No Chromium: run scripts/test-tools.sh, or set CHROMIUM to its path.");

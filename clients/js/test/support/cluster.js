@@ -8,7 +8,10 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { logs } from "./failure.js";
 import { until } from "./until.js";
+
+const LOG_CHARS_MAX = 1_000_000;
 
 /**
  * `auth` holds lines of `[auth]`, `config` further sections. `tokens` adds the secret that `token()` signs with.
@@ -138,6 +141,7 @@ class Node {
 
   constructor(id, url, file) {
     Object.assign(this, { id, url, file });
+    logs.set(`node-${id}-${new URL(url).port}`, () => this.#log);
   }
 
   /** Starts or thaws the node, and waits until it is ready. */
@@ -145,7 +149,7 @@ class Node {
     if (this.#child) this.#child.kill("SIGCONT");
     else this.#spawn();
     await until(`node ${this.id} to be ready`, () => {
-      if (!this.#child) throw new Error(`Node ${this.id} ended:\n${this.#log}`);
+      if (!this.#child) throw new Error(`Node ${this.id} ended:\n${this.#log.slice(-4000)}`);
       return fetch(`${this.url}/readyz`).then(
         (response) => response.ok,
         () => false,
@@ -174,7 +178,7 @@ class Node {
     const args = ["serve", "--config", this.file, "--node", this.id, "--exit-with-parent"];
     this.#child = spawn(process.env.ACCORD, args, { stdio: ["pipe", "ignore", "pipe"] });
     const log = (text) => {
-      this.#log = (this.#log + text).slice(-4000);
+      this.#log = (this.#log + text).slice(-LOG_CHARS_MAX);
     };
     this.#child.stderr.on("data", log);
     this.#child.on("error", log).on("close", () => {

@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import { after, afterEach, before, beforeEach } from "node:test";
 import { launchBrowser } from "./browser.js";
 import { startCluster } from "./cluster.js";
+import { keepFailure } from "./failure.js";
 import { PATIENCE_MS } from "./until.js";
 
 export const read = (file) => readFileSync(new URL(`../../${file}`, import.meta.url), "utf8");
@@ -84,7 +85,8 @@ export function createWorld(clusterOptions) {
     world.context.setDefaultTimeout(PATIENCE_MS);
     errors = [];
   });
-  afterEach(async () => {
+  afterEach(async (t) => {
+    if (!t.passed || errors.length > 0) await keepFailure(browser);
     await world.context.close();
     assert.deepEqual(errors, []);
   });
