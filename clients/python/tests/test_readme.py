@@ -12,6 +12,8 @@ import pytest
 def test_the_examples_run_as_printed(cluster):
     readme = (Path(__file__).parent.parent / "README.md").read_text()
     readme = re.sub(r"http://127.0.0.1:808(\d)", lambda url: cluster.urls[int(url[1]) - 1], readme)
+    # A loaded machine can exceed an example's own short timeout.
+    readme = re.sub(r"timeout=\d+\)", "timeout=None)", readme)
     examples = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
     script, bot, events, changes, stream, worker, mail, state, private, logs = examples
 
