@@ -106,7 +106,8 @@ export class Reading {
     if (this.#isOpening || this.#mustReveal || !this.#isReadable) return;
     const last = findLastSeen();
     // Replies are not in the timeline. The end of the timeline leads to the new ones.
-    const seq = last === room.timeline.at(-1)?.seq ? room.head : (last ?? 0);
+    const isAtEnd = last === room.timeline.at(-1)?.seq && !room.isScrolledUp;
+    const seq = isAtEnd ? room.head : (last ?? 0);
     this.#seen = Math.max(this.#seen, seq);
     // The client retries. After a failure, the badge returns with the next list.
     if (seq > (room.membership?.read_seq ?? seq)) room.channel.markRead(seq).catch(() => {});
