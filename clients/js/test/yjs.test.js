@@ -13,9 +13,12 @@ import { until } from "./support/until.js";
 
 let cluster;
 
-before(async () => {
+async function replaceCluster() {
+  await cluster?.stop();
   cluster = await startCluster({ tokens: true, config: "[rates]\nenabled = false" });
-});
+}
+
+before(replaceCluster);
 after(() => cluster?.stop());
 
 const filler = (bytes) => randomBytes(bytes / 2).toString("hex");
@@ -395,6 +398,8 @@ test("malformed records are reported and kept, and a long history is compacted b
 });
 
 test("an editor stores again what a recovery has lost", async (t) => {
+  // The recovery would otherwise copy the large documents of the other tests.
+  await replaceCluster();
   const room = await cluster.channel();
   const editor = open(t, room);
   await append(editor, "kept");

@@ -148,13 +148,17 @@ class Node {
   async start() {
     if (this.#child) this.#child.kill("SIGCONT");
     else this.#spawn();
-    await until(`node ${this.id} to be ready`, () => {
-      if (!this.#child) throw new Error(`Node ${this.id} ended:\n${this.#log.slice(-4000)}`);
-      return fetch(`${this.url}/readyz`).then(
-        (response) => response.ok,
-        () => false,
-      );
-    });
+    let answer;
+    try {
+      await until(`node ${this.id} to be ready`, async () => {
+        if (!this.#child) throw new Error(`Node ${this.id} ended.`);
+        const response = await fetch(`${this.url}/readyz`).catch(() => {});
+        answer = await response?.text().catch(String);
+        return response?.ok;
+      });
+    } catch (error) {
+      throw new Error(`${error.message} Its last answer: ${answer}\n${this.#log.slice(-4000)}`);
+    }
     this.isUp = true;
   }
 
