@@ -42,7 +42,14 @@ try {
   declare(".", folder);
   declare("tsconfig.agents.json", folder);
   output("react.d.ts", tidy(readFileSync(join(folder, "react.d.ts"), "utf8")));
-  for (const file of ["agents.d.ts", "ai.d.ts", "subscriptions.d.ts", "worker.d.ts", "yjs.d.ts"])
+  for (const file of [
+    "agents.d.ts",
+    "ai.d.ts",
+    "subscriptions.d.ts",
+    "users.d.ts",
+    "worker.d.ts",
+    "yjs.d.ts",
+  ])
     output(file, await bundleTypes(join(folder, file)));
 } finally {
   rmSync(folder, { recursive: true });

@@ -220,8 +220,8 @@ impl Caller {
         self.acting_as.as_ref().or(self.user())
     }
 
-    /// Stores the token's display name in the directory if it has changed. A failure only delays the name until the
-    /// user's next request.
+    /// Stores the token's display name in the directory if it has changed, unless the user was deleted after the token
+    /// was issued. A failure only delays the name until the user's next request.
     pub async fn publish_display_name(&self, access: &Access) {
         let (Some(user), Some((display_name, issued_ms))) =
             (self.user(), self.display_name.as_deref())
@@ -235,6 +235,7 @@ impl Caller {
         };
         let stored = access.node.profile(user.as_str());
         if stored.is_ok_and(|stored| operation.changes(stored.as_ref()))
+            && access.node.predates_deletion(user.as_str(), *issued_ms) == Ok(false)
             && access.node.feature_level() >= MEMBERS_LEVEL
             && access.node.ready().is_ok()
         {

@@ -36,6 +36,7 @@ pub mod shares;
 pub mod state;
 pub mod subscriptions;
 mod user_list;
+pub mod users;
 pub mod web;
 pub mod work;
 

@@ -34,6 +34,7 @@ pub mod signal;
 pub mod state;
 pub mod subscribe;
 pub mod subscriptions;
+pub mod users;
 pub mod work;
 
 use std::sync::Arc;

@@ -72,6 +72,8 @@ pub enum Need {
     Administer,
     /// Like `Administer`, for a subscription's workers. Their requests are routine, so they are not audited.
     Consume,
+    /// Like `Administer`, and also requires `impersonate`, because the route reaches direct conversations.
+    UserData,
     /// Like `Administer`, but a server's manager may also delete a direct conversation.
     Delete,
     /// Requires `create`, unless anonymous clients may write or `writers_create` applies.
@@ -93,7 +95,12 @@ impl Need {
     pub fn is_administrative(self) -> bool {
         matches!(
             self,
-            Need::Operate | Need::Administer | Need::Delete | Need::Create | Need::Manage
+            Need::Operate
+                | Need::Administer
+                | Need::UserData
+                | Need::Delete
+                | Need::Create
+                | Need::Manage
         )
     }
 
@@ -322,7 +329,7 @@ async fn authorize(
         Need::Operate | Need::Create if caller.is_open => Right::Write,
         Need::Create if caller.may_create(access, scope) => return Ok(()),
         Need::Create => Right::Create,
-        Need::Administer | Need::Consume | Need::Delete | Need::Work
+        Need::Administer | Need::UserData | Need::Consume | Need::Delete | Need::Work
             if caller.identity == Identity::Anonymous =>
         {
             caller.require_identified(access)?;
@@ -337,6 +344,10 @@ async fn authorize(
             }
         }
         Need::Delete => return Ok(caller.require_deletion(access, scope).await?),
+        Need::UserData => {
+            caller.require(access, Right::Manage, scope).await?;
+            Right::Impersonate
+        }
         Need::Work => Right::Work,
         Need::Monitor | Need::Operate | Need::Administer | Need::Consume | Need::Manage => {
             Right::Manage

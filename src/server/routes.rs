@@ -42,6 +42,7 @@ use crate::api::server_members;
 use crate::api::servers;
 use crate::api::state;
 use crate::api::subscriptions;
+use crate::api::users;
 use crate::api::web;
 use crate::api::work;
 use crate::ops::app::App;
@@ -92,6 +93,9 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::PUT, "/api/me/blocks/{user}", Need::Own, blocks::block, &[User])
         .add(Method::DELETE, "/api/me/blocks/{user}", Need::Own, blocks::unblock, &[User])
         .add(Method::POST, "/api/invites/accept", Need::Own, server_members::accept_invite, &[Json, User])
+        .add(Method::DELETE, "/api/users/{user}", Need::UserData, users::delete, &[])
+        .add(Method::GET, "/api/users/{user}/deletion", Need::UserData, users::deletion, &[])
+        .add(Method::GET, "/api/users/{user}/export", Need::UserData, users::export::page, &[])
         .add(Method::GET, "/api/servers", Need::List, servers::list, &[])
         .add(Method::POST, "/api/servers", Need::Operate, servers::create, &[Json])
         .add(Method::GET, "/api/servers/{server}", Need::List, servers::show, &[])

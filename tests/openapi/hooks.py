@@ -21,6 +21,7 @@ SEQ_IN_PATH = re.compile(f"(?<={CHANNEL}/messages/)[0-9]{{1,19}}(?=/|$)")
 ERA_IN_QUERY = re.compile(r"(?<![^&])era=[^&]*")
 AGENT_IN_PATH = re.compile("(?<=/agents/)[a-z][a-z0-9_-]{0,31}(?=/|$)")
 SUBSCRIPTION_IN_PATH = re.compile("(?<=/subscriptions/)[a-z0-9][a-z0-9_-]{0,63}(?=/|$)")
+USER_IN_PATH = re.compile("(?<=^/api/users/)[A-Za-z0-9]{1,64}(?=/|$)")
 JOB_IN_PATH = re.compile(f"{CHANNEL}/jobs/{UUID}(?=/)")
 LEASE = re.compile("[0-9a-fA-F]{48}")
 # The form of "invalid type: floating point" for the fields that a node checks by itself.
@@ -75,6 +76,7 @@ RULES_BEYOND_SCHEMAS = [
     "only to a worker",
     "a key can be in only one of",
     "cannot block themselves",
+    "cannot delete themselves",
     "Only an import can set",
     # They depend on the state, or on the clock.
     "beyond the channel's head",
@@ -164,6 +166,9 @@ def before_call(context, case, kwargs):
             shorten_wait(request)
         if operation_id(case).startswith(("ack", "nack")):
             replace_receipts(request, origin_of(url), path)
+        if operation_id(case) in ("deleteUser", "getUserDeletion"):
+            # The other operations need their users and messages.
+            path = USER_IN_PATH.sub(IDS["users"], path)
         if operation_id(case) == "acceptInvite":
             replace_code(request)
         request.url = url._replace(path=with_spare(case, url, path), query=query).geturl()

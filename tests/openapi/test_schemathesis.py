@@ -63,7 +63,10 @@ def populate(url):
     for scope in ("/api", f"/api/servers/{server}"):
         subscription = cluster.send("PUT", f"{url}{scope}/subscriptions/shared", {"from": "start"})
         assert subscription.ok, subscription.text
+    deletion = cluster.send("DELETE", f"{url}/api/users/departed", {})
+    assert deletion.ok, deletion.text
     return {
+        "users": "departed",
         "subscriptions": "shared",
         "agents": agent.json()["name"],
         "code": create(f"/api/servers/{server}/invites").json()["code"],

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, beforeEach, test } from "node:test";
+import { Users } from "../users.js";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
 import { until } from "./support/until.js";
@@ -295,4 +296,19 @@ test("a call refuses a restriction that it would drop", async (t) => {
   ])
     await assert.rejects(async () => call(), /does not support/);
   await channel.edit(sent.seq, { ...sent, message: "edited" });
+});
+
+test("a manager exports and deletes a user", async (t) => {
+  const users = new Users(cluster.urls, {
+    token: cluster.token("admin", { allow: ["manage", "impersonate"] }),
+  });
+  const user = "auth0|leaving";
+  await signIn(t, user).channel(server, general.id).send("bye");
+  const types = [];
+  for await (const item of users.export(user)) types.push(item.type);
+  assert.deepEqual(types, ["user", "message"]);
+  await assert.rejects(users.deletion(user), { status: 404 });
+  const { state, requested_at } = await users.delete(user);
+  assert.equal(state, "deleting");
+  assert.equal((await users.deletion(user)).requested_at, requested_at);
 });

@@ -4,7 +4,7 @@ import { AccordError } from "../accord.js";
 import { checkIntegers, errorOf, AccordError as SourceError } from "../src/error.js";
 import { Nodes } from "../src/nodes.js";
 import { Reachability } from "../src/reachability.js";
-import { request } from "../src/rest.js";
+import { exchange } from "../src/rest.js";
 import { abortable } from "../src/retry.js";
 import { Tokens } from "../src/tokens.js";
 
@@ -32,7 +32,17 @@ export class Cluster {
    * @param {RequestOptions & {waitMs?: number, isAnonymous?: boolean}} options `waitMs` extends the timeout.
    * @param {import("../src/rest.js").Expected} [isExpected]
    */
-  async request(path, { waitMs = 0, isAnonymous, ...options }, isExpected) {
+  async request(path, options, isExpected) {
+    return (await this.exchange(path, options, isExpected)).body;
+  }
+
+  /**
+   * Like `request`, and returns the response's headers too.
+   * @param {string} path
+   * @param {RequestOptions & {waitMs?: number, isAnonymous?: boolean}} options
+   * @param {import("../src/rest.js").Expected} [isExpected]
+   */
+  async exchange(path, { waitMs = 0, isAnonymous, ...options }, isExpected) {
     const { tokens, timeoutMs } = this.#settings;
     const settings = {
       ...this.#settings,
@@ -40,7 +50,7 @@ export class Cluster {
       timeoutMs: timeoutMs + waitMs,
     };
     try {
-      return await request(settings, path, options, isExpected);
+      return await exchange(settings, path, options, isExpected);
     } catch (error) {
       // accord.js is a bundle with its own copy of the class, and applications test against that one.
       throw error instanceof SourceError ? Object.setPrototypeOf(error, AccordError.prototype) : error;

@@ -421,6 +421,17 @@ async def test_an_invitation_admits_a_user_until_they_leave_or_are_removed(user)
     assert not (await admin.update_server(server.id, members_only=False)).members_only
 
 
+async def test_a_manager_exports_and_deletes_a_user(user):
+    admin, ada = user("admin", allow=["manage", "impersonate"]), user("ada")
+    await ada.block_user("eve")
+    assert [it["type"] for it in await admin.export_user(ada.name)] == ["user", "block"]
+    with pytest.raises(NotFoundError):
+        await admin.get_user_deletion(ada.name)
+    started = await admin.delete_user(ada.name)
+    assert started.state == "deleting"
+    assert (await admin.get_user_deletion(ada.name)).requested_at == started.requested_at
+
+
 async def test_a_block_holds_in_every_server(user, server):
     ada, eve = user("ada"), user("eve")
     await ada.block_user(eve.name)

@@ -450,6 +450,10 @@ fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
                 | CreateAdmitting(_)
                 | AdmitMember(_)
                 | SetPreferences(_)
+                | ContinueUserDeletion(
+                    directory::ContinueUserDeletion::Scanned(_)
+                        | directory::ContinueUserDeletion::Erased { .. }
+                )
         )
     };
     Batch::read(batch).is_ok_and(|batch| {

@@ -30,6 +30,7 @@ mod part;
 mod pos;
 pub mod reply_id;
 mod response;
+mod scan_cursor;
 mod session;
 #[cfg(any(test, feature = "fuzzing"))]
 #[allow(
@@ -62,6 +63,7 @@ pub use part::{
 };
 pub use pos::{Pos, PosError};
 pub use response::{EncodedResult, Response, decode_responses, encode_responses};
+pub use scan_cursor::{ScanCursor, ScanPlace};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use testing::{digest, encode_part};
 pub use text::Text;

@@ -27,6 +27,7 @@ mod state;
 mod stream;
 mod subscriptions;
 mod tail;
+mod user;
 
 use std::process::ExitCode;
 
@@ -63,6 +64,9 @@ pub enum Command {
     Blocks(Arguments<people::BlocksOptions>),
     /// List your channels with their unread counts and last messages, most recent first.
     Inbox(Arguments<people::InboxOptions>),
+    /// Export or delete all data of one user.
+    #[command(subcommand)]
+    User(user::Command),
     /// Show or change the name, topic, data and retention of a server or a channel.
     Settings(Arguments<settings::Options>),
     /// Show a server's usage and quota, or change the quota.
@@ -135,6 +139,7 @@ pub fn run(command: Command) -> ExitCode {
         Command::Join(arguments) => arguments.execute(people::join),
         Command::Blocks(arguments) => arguments.execute(people::blocks),
         Command::Inbox(arguments) => arguments.execute(people::inbox),
+        Command::User(command) => user::run(command),
         Command::Settings(arguments) => arguments.execute(settings::run),
         Command::Quota(arguments) => arguments.execute(quota::run),
         Command::Subscriptions(command) => subscriptions::run(command),

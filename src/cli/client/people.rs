@@ -206,7 +206,7 @@ fn change(path: &str, add: Option<String>, remove: Option<String>, query: &str) 
 
 /// Rejects the names that a URL cannot hold as a path segment. With `..`, a removal would address the server itself and
 /// delete it.
-fn parse_user(text: &str) -> Result<String, &'static str> {
+pub fn parse_user(text: &str) -> Result<String, &'static str> {
     match text {
         "" | "." | ".." => Err("a user name cannot be empty, \".\" or \"..\""),
         _ => Ok(text.to_owned()),

@@ -97,6 +97,13 @@ impl StatusLine {
         }
         self.shown = state;
     }
+
+    /// Makes room for a result on standard output.
+    pub fn clear(self) {
+        if self.redraws && !self.shown.is_empty() {
+            redraw("");
+        }
+    }
 }
 
 fn redraw(line: &str) {

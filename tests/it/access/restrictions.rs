@@ -35,6 +35,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("PUT /api/me/blocks/{user}", "{}", ""),
     ("DELETE /api/me/blocks/{user}", "{}", ""),
     ("POST /api/invites/accept", r#"{"code":"new"}"#, ""),
+    ("DELETE /api/users/{user}", "{}", ""),
     ("POST /api/servers", r#"{"name":"new"}"#, "members_only ~username"),
     ("PATCH S", r#"{"name":"new"}"#, "retention quota members_only ?dry_run ~username"),
     ("PUT S/members/{user}", "{}", ""),

@@ -25,6 +25,7 @@ fn needed(method: &str, path: &str) -> Option<&'static str> {
         "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
         _ if has("/subscriptions") => "manage",
+        _ if has("/api/users/") => "manage and impersonate",
         _ if has("/jobs/{job}/") => return None,
         _ if path.ends_with("/claim") => "work",
         _ if has("/blocks") || has("/accept") || has("/me/channels/") => "a user",
@@ -55,6 +56,7 @@ fn needs_anonymous_manage(method: &str, path: &str) -> bool {
         "{invite}",
         "/accept",
         "/blocks/{user}",
+        "/users/{user}",
     ]
     .iter()
     .any(|last| path.ends_with(last));
@@ -106,6 +108,7 @@ pub fn target(path: &str, channel: &ChannelRef) -> String {
         .replace("{scheduled}", NOBODY)
         .replace("{invite}", NOBODY)
         .replace("members/{user}", "members/ada")
+        .replace("users/{user}", "users/departed")
         .replace("{user}", "events");
     assert!(!filled.contains('{'), "{path} has an unknown parameter");
     let words = if path.ends_with("/search") {
@@ -217,6 +220,28 @@ fn no_route_answers_without_its_right() {
                     .any(|last| path.ends_with(last));
             if !is_list && (path.contains("{server}") || needed == "manage") {
                 assert_problem(&ask(&elsewhere).await, 403);
+            }
+            if needed == "manage and impersonate" {
+                let both = it.user(1, "ada --allow manage,impersonate");
+                assert!(![401, 403].contains(&ask(&both).await.status), "{path}");
+                let in_server = format!(
+                    "ada --allow manage,impersonate --server {}",
+                    it.channel.server
+                );
+                assert_problem(&ask(&it.user(1, &in_server)).await, 403);
+                for (right, api) in &holders {
+                    let missing = if *right == "manage" {
+                        "impersonate"
+                    } else {
+                        "manage"
+                    };
+                    assert!(
+                        assert_problem(&ask(api).await, 403)
+                            .detail
+                            .contains(missing)
+                    );
+                }
+                continue;
             }
             for (right, api) in &holders {
                 let answer = ask(api).await;

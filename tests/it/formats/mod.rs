@@ -127,6 +127,10 @@ fn the_data_of_level_10_has_a_usage_after_the_upgrade() {
         let api = cluster.api(1);
         let server = format!("/api/servers/{}", api.servers().await.unwrap()[0].id);
         let usage = format!("{server}/usage");
+        for (method, rest) in [("DELETE", ""), ("GET", "/deletion"), ("GET", "/export")] {
+            let target = format!("/api/users/ada{rest}");
+            assert_problem(&api.send(method, &target, &[], "").await.unwrap(), 501);
+        }
         assert_problem(&api.get(&usage).await.unwrap(), 501);
         let upgraded = api.send("POST", "/api/cluster/upgrade", &[], "").await;
         assert_eq!(upgraded.unwrap().status, 200);

@@ -53,6 +53,7 @@ from ._models import (
     Signal,
     Typing,
     Usage,
+    UserDeletion,
     UserInfo,
     WatchEvent,
 )
@@ -148,6 +149,7 @@ __all__ = [
     "UnauthenticatedError",
     "UnavailableError",
     "Usage",
+    "UserDeletion",
     "UserInfo",
     "VersionMismatchError",
     "Watch",

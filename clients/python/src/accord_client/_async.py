@@ -33,6 +33,7 @@ from ._models import (
     SearchResult,
     ServerInfo,
     Usage,
+    UserDeletion,
     UserInfo,
 )
 from ._my_channels import AsyncMyChannels
@@ -281,6 +282,23 @@ class AsyncAccord:
         with needs_route("a user's blocks"):
             items = await self._http.get_all_pages(self._user.path("/api/me/blocks", username))
         return [UserInfo.from_json(item) for item in items]
+
+    async def export_user(self, user: str) -> list[Json]:
+        """The user's data in all servers. Each item has a `type`."""
+        with needs_route("the export of a user"):
+            return await self._http.get_all_pages(f"{_user_path(user)}/export")
+
+    async def delete_user(self, user: str) -> UserDeletion:
+        """Starts the deletion of the user's data in all servers. The cluster finishes it."""
+        with needs_route("the deletion of a user"):
+            response = await self._http.write("DELETE", _user_path(user))
+        return UserDeletion.from_json(parse_json(response))
+
+    async def get_user_deletion(self, user: str) -> UserDeletion:
+        """The progress of the user's last deletion."""
+        with needs_route("the deletion of a user"):
+            response = await self._http.get(f"{_user_path(user)}/deletion")
+        return UserDeletion.from_json(parse_json(response))
 
     async def get_server(self, server: str) -> ServerInfo:
         """Reads a server's settings."""
@@ -586,3 +604,7 @@ def _check_applied(response: Json, **fields: object) -> None:
         if value and name not in response:
             detail = f"the node is too old for {name}, and has ignored it for {response['id']}"
             raise AccordError(detail, 501)
+
+
+def _user_path(user: str) -> str:
+    return f"/api/users/{path_segment('a user name', user)}"

@@ -46,7 +46,7 @@ class Usage(Model):
 class _Info(Model):
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:
-        if name in ("users", "former_users", "allow"):
+        if name in ("users", "former_users", "allow", "nodes_down"):
             return tuple(value)
         if name == "quota":
             return Quota.from_json(value)
@@ -93,6 +93,24 @@ class ChannelInfo(_Info):
 class UserInfo(Model):
     username: str
     display_name: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class UserDeletion(_Info):
+    """The progress of a user's last deletion, with the numbers of removed items."""
+
+    state: Literal["queued", "deleting", "erasing", "done"]
+    requested_at: int
+    messages: int
+    reactions: int
+    scheduled: int
+    jobs: int
+    deleted_at: int | None = None
+    ahead: int | None = None
+    channels_scanned: int | None = None
+    channels: int | None = None
+    channel: str | None = None
+    nodes_down: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

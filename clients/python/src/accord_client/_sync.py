@@ -25,6 +25,7 @@ from ._models import (
     SearchResult,
     ServerInfo,
     Usage,
+    UserDeletion,
     UserInfo,
 )
 from ._sync_channel import Channel
@@ -225,6 +226,18 @@ class Accord:
     def blocked_users(self, *, username: str | None = None) -> list[UserInfo]:
         """The users whom the user has blocked, sorted by name."""
         return self._loop.run(self._client.blocked_users(username=username))
+
+    def export_user(self, user: str) -> list[Json]:
+        """The user's data in all servers. Each item has a `type`."""
+        return self._loop.run(self._client.export_user(user))
+
+    def delete_user(self, user: str) -> UserDeletion:
+        """Starts the deletion of the user's data in all servers. The cluster finishes it."""
+        return self._loop.run(self._client.delete_user(user))
+
+    def get_user_deletion(self, user: str) -> UserDeletion:
+        """The progress of the user's last deletion."""
+        return self._loop.run(self._client.get_user_deletion(user))
 
     def get_server(self, server: str) -> ServerInfo:
         """Reads a server's settings."""

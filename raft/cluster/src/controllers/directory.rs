@@ -14,6 +14,7 @@ use accord_machine::directory::deletion;
 use accord_machine::directory::moves;
 use accord_machine::directory::roster;
 use accord_machine::directory::subscriptions;
+use accord_machine::directory::user_deletions;
 use tokio::sync::watch;
 
 use super::runner::Controller;
@@ -37,6 +38,7 @@ pub(crate) struct Revisions {
     pub(crate) level: u64,
     /// Also follows the creation and deletion of channels, once the cluster has had a subscription.
     pub(crate) subscriptions: u64,
+    pub(crate) user_deletions: u64,
 }
 
 impl Revisions {
@@ -53,6 +55,8 @@ impl Revisions {
                 0 => 0,
                 _ => subscriptions::version(rows)?.iter().sum(),
             },
+            user_deletions: user_deletions::Counts::of(rows)
+                .map(|it| it.requested + it.finished)?,
         })
     }
 }

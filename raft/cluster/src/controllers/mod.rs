@@ -27,6 +27,7 @@ pub(crate) mod runner;
 pub(crate) mod scrub;
 pub(crate) mod subscriptions;
 pub(crate) mod usage;
+pub(crate) mod users;
 pub(crate) mod vitals;
 pub(crate) mod voters;
 pub(crate) mod witness;

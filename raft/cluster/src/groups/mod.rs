@@ -27,6 +27,7 @@ pub(crate) mod serve;
 mod sources;
 pub(crate) mod timers;
 pub(crate) mod unopened_head;
+pub(crate) mod user_data;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -28,6 +28,7 @@ use crate::controllers::roster;
 use crate::controllers::scrub;
 use crate::controllers::subscriptions;
 use crate::controllers::usage;
+use crate::controllers::users;
 use crate::controllers::vitals;
 use crate::controllers::voters;
 use crate::controllers::witness;
@@ -75,6 +76,8 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     runner.spawn_when(erasure::exchange::SendReports::start(erasure.clone()));
     runner.spawn_when(erasure::floors::RaiseFloors::start(erasure.clone()));
     runner.spawn_when(erasure::floors::Reclaim::start(erasure.clone()));
+    runner.spawn_when(users::DeleteUsers::start(directory.clone()));
+    runner.spawn_when(users::EraseUsers::start(directory.clone(), erasure.clone()));
     runner.spawn_when(usage::meter::Meter::start(services.usage.clone()));
     runner.spawn_when(usage::exchange::Exchange::start(services.usage.clone(), directory.clone()));
 

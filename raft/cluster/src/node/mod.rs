@@ -33,6 +33,7 @@ mod state_hash;
 mod status;
 mod subscriptions;
 mod usage;
+pub(crate) mod users;
 mod work;
 pub(crate) mod write;
 

@@ -41,6 +41,7 @@ use crate::groups::previews;
 use crate::groups::recovery::survivors;
 use crate::groups::search;
 use crate::groups::serve;
+use crate::groups::user_data;
 use crate::rpc;
 use crate::rpc::Request;
 use crate::rpc::handlers::Handlers;
@@ -112,6 +113,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(search::SearchChannels, search::serve)
         .task(heads::ReadActivity, heads::serve_activity)
         .task(previews::ReadPreviews, previews::serve)
+        .task(user_data::ScanForUser, user_data::serve)
 }
 
 /// The service that the transport calls for requests and link events.

@@ -30,13 +30,18 @@ impl PageLimit {
     pub const ONE: PageLimit = PageLimit { items: 1, bytes: 0 };
 
     /// Counts an item of this size. Breaks if the page is then full.
-    pub(super) fn take(&mut self, bytes: usize) -> ControlFlow<()> {
+    pub fn take(&mut self, bytes: usize) -> ControlFlow<()> {
         self.items = self.items.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
-        match self.items == 0 || self.bytes == 0 {
+        match self.is_spent() {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
+    }
+
+    #[must_use]
+    pub fn is_spent(&self) -> bool {
+        self.items == 0 || self.bytes == 0
     }
 }
 

@@ -46,6 +46,7 @@ mod tally;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod user_data;
 mod values;
 mod window;
 mod words;
@@ -92,6 +93,7 @@ pub use restore::adapt_restored;
 pub use rewrites::{has_stream_rewrites, may_rewrite_stream};
 pub use search::SEARCH_SCAN_MAX;
 pub use tally::{Size, Tally};
+pub use user_data::{UserItem, UserScan, UserScheduled};
 pub use values::{
     InvalidTransaction, STATE_BYTES_MAX, STATE_KEY_BYTES_MAX, STATE_KEYS_MAX, StateEntry,
     StateRejection, StateSnapshot, StateWrite, TOMBSTONES_KEPT, TRANSACTION_BYTES_MAX,

@@ -14,6 +14,11 @@ pub const INVITES_MAX: usize = 1_000;
 
 const VERSION: u8 = 1;
 
+/// Identifies an invitation by the id of its server and its own id.
+pub type InviteIds = ([u8; 16], [u8; 16]);
+/// Invitations with their servers, and the last one that was examined if more may follow.
+pub type UserInvites = (Vec<([u8; 16], Invite)>, Option<InviteIds>);
+
 /// The SHA-256 hash of an invitation's code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct CodeHash(pub [u8; 32]);
@@ -68,6 +73,25 @@ pub fn list(view: &dyn View, server: [u8; 16]) -> Result<Vec<Invite>, MachineErr
     let range = KeyRange::with_prefix(keys::invite(server, &[]), None);
     let rows = scan(view, &range, INVITES_MAX, |_| Some(()), VERSION, "invite")?;
     Ok(rows.into_iter().map(|((), invite)| invite).collect())
+}
+
+/// Examines up to `limit` invitations of all servers after `after`, and returns those that `user` has created.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn of_user(
+    view: &dyn View,
+    user: &str,
+    after: Option<InviteIds>,
+    limit: usize,
+) -> Result<UserInvites, MachineError> {
+    let range = keys::all_invites(after);
+    let mut page: Vec<(_, Invite)> =
+        scan(view, &range, limit, keys::parse_invite, VERSION, "invite")?;
+    let last = page.last().filter(|_| page.len() == limit);
+    let last = last.map(|(server, invite)| (*server, invite.hash.id()));
+    page.retain(|(_, invite)| invite.created_by.as_deref() == Some(user));
+    Ok((page, last))
 }
 
 /// Returns the invitation that `user` would use, or `None` for a member, who needs none. A repeated request therefore

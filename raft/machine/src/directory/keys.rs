@@ -66,6 +66,9 @@
 //! | `4d` object | the external id |
 //! | `4e` length of user u16 BE, user, blocked user | a block |
 //! | `4f` user | the counts of the user's blocks |
+//! | `50` | the counts of user deletions |
+//! | `50` `01` number u64 BE | an unfinished user deletion |
+//! | `50` `02` user hash (16 bytes) | the record of a user's last deletion |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -134,6 +137,7 @@ const REMOVAL_TAG: u8 = 0x4b;
 const INVITE_TAG: u8 = 0x4c;
 const BLOCK_TAG: u8 = 0x4e;
 const BLOCK_COUNTS_TAG: u8 = 0x4f;
+const USER_DELETIONS_TAG: u8 = 0x50;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -488,12 +492,35 @@ pub(super) fn invite(server: [u8; 16], id: &[u8]) -> Vec<u8> {
     scoped(INVITE_TAG, Scope::Server(server), id)
 }
 
+/// Returns the key range of the invitations of all servers after this one.
+pub(super) fn all_invites(after: Option<([u8; 16], [u8; 16])>) -> KeyRange {
+    let after = after.map(|(server, id)| invite(server, &id));
+    KeyRange::with_prefix(vec![INVITE_TAG], after.as_deref())
+}
+
+/// Parses the server from the key of an invitation.
+pub(super) fn parse_invite(key: &[u8]) -> Option<[u8; 16]> {
+    Object::of(parse_scoped(key)?.0).map(Object::id)
+}
+
 pub(super) fn block(blocker: &str, blocked: &str) -> Vec<u8> {
     of_user(BLOCK_TAG, blocker, blocked.as_bytes())
 }
 
 pub(super) fn block_counts(user: &str) -> Vec<u8> {
     key(BLOCK_COUNTS_TAG, &[user.as_bytes()])
+}
+
+pub(super) fn user_deletion_counts() -> Vec<u8> {
+    vec![USER_DELETIONS_TAG]
+}
+
+pub(super) fn user_deletion(number: u64) -> Vec<u8> {
+    key(USER_DELETIONS_TAG, &[&[1], &number.to_be_bytes()])
+}
+
+pub(super) fn deleted_user(hash: &[u8; 16]) -> Vec<u8> {
+    key(USER_DELETIONS_TAG, &[&[2], hash])
 }
 
 /// Parses the key of an [`ObjectRow`].

@@ -33,6 +33,7 @@ pub mod settings;
 pub mod subscriptions;
 #[cfg(test)]
 mod tests;
+pub mod user_deletions;
 pub mod visibility;
 
 use std::collections::BTreeMap;
@@ -105,7 +106,7 @@ pub const REPLACEMENT_LEVEL: u32 = 11;
 pub const WORK_LEVEL: u32 = 11;
 /// The feature level that introduced durable subscriptions.
 pub const SUBSCRIPTIONS_LEVEL: u32 = 11;
-/// The feature level that introduced the members of servers, invitations, blocks and external ids.
+/// The feature level that introduced the members of servers, invitations, blocks, external ids and user deletions.
 pub const PEOPLE_LEVEL: u32 = 11;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;

@@ -51,6 +51,7 @@ impl Relocation {
             self.place(rows, group)?;
         }
         if self.next == end {
+            super::user_deletions::restart(rows)?;
             self.replace_nodes(rows)?;
         }
         Ok(self.next == end)

@@ -3,7 +3,7 @@
 //! A user's rules are in one row, except for the channel rules that [`members`] stores.
 //!
 //! Invariants:
-//! - A user's row and the per-scope lists always agree.
+//! - A user's row and the per-scope lists agree, except for a user who is being deleted.
 //! - A rule with no rights and no ban is not stored.
 //! - Each change increments the revision. The affected user is recorded for the last [`CHANGES_KEPT`]
 //!   revisions.
@@ -223,6 +223,35 @@ pub(super) fn revoke_in_server(
         store(overlay, user, &rules);
     }
     Ok(has_changed)
+}
+
+/// Bans a user from the cluster without adding the user to the list of bans, until [`keep_only_bans`].
+pub(super) fn suspend(overlay: &mut Overlay<'_>, user: &str) -> Result<(), MachineError> {
+    let mut rules = of_user(overlay, user)?;
+    match rules.iter_mut().find(|rule| rule.scope == Scope::All) {
+        Some(rule) => rule.is_banned = true,
+        None => rules.push(Rule {
+            scope: Scope::All,
+            rights: 0,
+            is_banned: true,
+        }),
+    }
+    store(overlay, user, &rules);
+    record_change(overlay, user)
+}
+
+/// Revokes all grants in the user's row, and ends the ban of [`suspend`].
+pub(super) fn keep_only_bans(overlay: &mut Overlay<'_>, user: &str) -> Result<(), MachineError> {
+    let listed_ban = overlay.get(Table::State, &keys::listed(List::Bans, Scope::All, user))?;
+    let mut rules = of_user(overlay, user)?;
+    for rule in &mut rules {
+        if std::mem::take(&mut rule.rights) != 0 {
+            set_listed(overlay, List::Grants, rule.scope, user, 0);
+        }
+    }
+    rules.retain(|rule| rule.is_banned && (rule.scope != Scope::All || listed_ban.is_some()));
+    store(overlay, user, &rules);
+    record_change(overlay, user)
 }
 
 /// Sets a user's value in a list. 0 removes the user.

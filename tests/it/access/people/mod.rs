@@ -9,6 +9,7 @@ mod members;
 mod reactions;
 mod search;
 mod sign_in;
+mod users;
 
 use accord_jepsen::{Api, ChannelRef, Response};
 use serde_json::{Value, json};

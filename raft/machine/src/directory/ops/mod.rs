@@ -18,6 +18,7 @@ mod rule;
 mod server_member;
 mod subscription;
 mod update;
+mod user;
 
 pub use admit::*;
 pub use agent::*;
@@ -37,6 +38,7 @@ pub use rule::*;
 pub use server_member::*;
 pub use subscription::*;
 pub use update::*;
+pub use user::*;
 
 use super::{Head, keys};
 use crate::operation::commands;
@@ -88,6 +90,8 @@ commands! {
         AdmitMember(AdmitMember<'a>),
         UpdateWithMembersOnly(UpdateWithMembersOnly<'a>),
         SetPreferences(SetPreferences<'a>),
+        DeleteUser(DeleteUser<'a>),
+        ContinueUserDeletion(ContinueUserDeletion),
     }
 }
 

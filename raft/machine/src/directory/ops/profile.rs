@@ -3,7 +3,9 @@
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{DirectoryOp, State};
-use crate::directory::{MEMBERS_LEVEL, NAME_BYTES_MAX, USERNAME_BYTES_MAX, get, keys, put};
+use crate::directory::{
+    MEMBERS_LEVEL, NAME_BYTES_MAX, USERNAME_BYTES_MAX, get, keys, put, user_deletions,
+};
 use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
 
 const VERSION: u8 = 1;
@@ -23,7 +25,7 @@ impl Profile {
     }
 }
 
-/// Sets a user's display name, unless a newer token has set it.
+/// Sets a user's display name, unless a newer token has set it, or a later deletion has removed it.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct SetDisplayName<'a> {
     pub user: &'a str,
@@ -52,7 +54,9 @@ impl DirectoryOp for SetDisplayName<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        if self.changes(Profile::of(state.rows, self.user)?.as_ref()) {
+        if self.changes(Profile::of(state.rows, self.user)?.as_ref())
+            && !user_deletions::outdates_token(state.rows, self.user, self.issued_ms)?
+        {
             let profile = Profile {
                 display_name: self.display_name.to_owned(),
                 issued_ms: self.issued_ms,

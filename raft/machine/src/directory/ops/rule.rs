@@ -3,10 +3,10 @@
 use bincode::{BorrowDecode, Encode};
 
 use super::{BanChange, BanRejection, ChangeBan, ChangeMember, DirectoryOp, State};
-use crate::directory::rules::{self, Change, RuleRejection, Scope};
+use crate::directory::rules::{self, Change, List, RuleRejection, Scope};
 use crate::directory::{
     MEMBERS_LEVEL, NAME_BYTES_MAX, Object, RULES_LEVEL, USERNAME_BYTES_MAX, deletion, level,
-    members,
+    members, user_deletions,
 };
 use crate::response::tag;
 use crate::{ApplyResult, MachineError, Operation, View};
@@ -71,6 +71,19 @@ impl DirectoryOp for ChangeRule<'_> {
                 change,
             };
             return operation.apply(state);
+        }
+        // The user stays banned until the deletion ends. The list then decides.
+        if let (Scope::All, Change::Ban(is_banned)) = (self.scope, self.change)
+            && user_deletions::is_unfinished(state.rows, self.user)?
+        {
+            rules::set_listed(
+                state.rows,
+                List::Bans,
+                Scope::All,
+                self.user,
+                is_banned.into(),
+            );
+            return Ok(Ok(()));
         }
         rules::change(state.rows, self.user, self.scope, self.change)
     }

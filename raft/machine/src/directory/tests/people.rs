@@ -1,4 +1,4 @@
-//! Server members, removals, invitations, blocks and external ids.
+//! Server members, removals, invitations, blocks, external ids and user deletions.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -8,8 +8,11 @@ use crate::directory::invites::{AcceptRejection, CodeHash, INVITES_MAX, Invite};
 use crate::directory::members::Change;
 use crate::directory::rules::{List, READ, WRITE};
 use crate::directory::server_members::{REMOVAL_ROWS_MAX, Removals};
+use crate::directory::user_deletions::{
+    Removed, Stage, USER_DELETIONS_MAX, UserDeletion, UserDeletionRejection,
+};
 use crate::directory::visibility::Visibility;
-use crate::{OpResult, Operation};
+use crate::{OpResult, Operation, ScanCursor};
 
 const SERVER: [u8; 16] = [1; 16];
 const HASH: CodeHash = CodeHash([9; 32]);
@@ -396,4 +399,171 @@ proptest! {
             }
         }
     }
+}
+
+const DELETE_USER: Command<'static> = Command::DeleteUser(DeleteUser { user: "cy" });
+const REMOVE_ROWS: Command<'static> =
+    Command::ContinueUserDeletion(ContinueUserDeletion::RemoveRows);
+
+fn scanned(number: u64, from: u64, to: Option<u64>) -> Command<'static> {
+    Command::ContinueUserDeletion(ContinueUserDeletion::Scanned(Box::new(Scanned {
+        number,
+        from: ScanCursor::start_of(from),
+        to: to.map(ScanCursor::start_of),
+        removed: Removed {
+            messages: 3,
+            ..Removed::default()
+        },
+    })))
+}
+
+fn finish_deletion(directory: &mut Directory) {
+    let number = UserDeletion::current(directory.rows())
+        .unwrap()
+        .unwrap()
+        .number;
+    directory.ask(&[scanned(number, 1, None)]);
+    while UserDeletion::at(directory.rows(), number)
+        .unwrap()
+        .is_some()
+    {
+        directory.ask(&[REMOVE_ROWS]);
+    }
+}
+
+fn name_cy(issued_ms: u64) -> Command<'static> {
+    Command::SetDisplayName(SetDisplayName {
+        user: "cy",
+        display_name: "Cy",
+        issued_ms,
+    })
+}
+
+#[test]
+fn golden_user_deletions() {
+    assert_eq!(codec::encode(&DELETE_USER), b"\x27\x02cy");
+    assert_eq!(codec::encode(&REMOVE_ROWS), [40, 1]);
+    assert_eq!(
+        codec::encode(&scanned(1, 1, Some(9))),
+        [40, 0, 1, 1, 0, 1, 9, 0, 3, 0, 0, 0]
+    );
+    let mut directory = team(false);
+    // Only the second command continues at the stored cursor of the running deletion.
+    directory.ask(&[
+        DELETE_USER,
+        scanned(1, 1, Some(9)),
+        scanned(1, 1, None),
+        scanned(2, 9, None),
+        REMOVE_ROWS,
+        DELETE_USER,
+    ]);
+    let (from, rows) = (Bound::Included(&[0x50][..]), directory.rows());
+    let rows = rows.scan(
+        Table::State,
+        from,
+        Bound::Excluded(&[0x51]),
+        Order::Ascending,
+        9,
+    );
+    let expected = [
+        (vec![0x50], vec![1, 1, 0, 0]),
+        (
+            vec![0x50, 1, 0, 0, 0, 0, 0, 0, 0, 1],
+            b"\x01\x01\x02cy\x00\x09\x00".to_vec(),
+        ),
+        (
+            [&[0x50, 2][..], &fingerprint(&"cy")].concat(),
+            vec![1, 1, 5, 0, 3, 0, 0, 0],
+        ),
+    ];
+    assert_eq!(rows.unwrap(), expected);
+
+    let mut restored = Overlay::new(directory.rows());
+    let mut relocation = restore::Relocation::new(&[(1, None)], 1);
+    assert!(relocation.step(&mut restored).unwrap());
+    let stage = UserDeletion::current(&restored).unwrap().unwrap().stage;
+    assert_eq!(stage, Stage::Channels(ScanCursor::FIRST));
+}
+
+#[test]
+fn a_deleted_user_leaves_no_row_with_the_name_however_many_there_were() {
+    let mut directory = team(false);
+    directory.ask(&[ADD, name_cy(1)]);
+    for number in 0..CHANNELS {
+        let mut hash = HASH;
+        hash.0[..2].copy_from_slice(&number.to_be_bytes());
+        directory.ask(&[
+            create(number, Visibility::Private, &["cy", "ada"]),
+            invite(hash, None, None),
+            block("cy", &number.to_string(), true),
+        ]);
+    }
+    directory.ask(&[DELETE_USER, name_cy(9)]);
+    finish_deletion(&mut directory);
+    directory.ask(&[name_cy(5)]);
+    let forget = ForgetNames::find(directory.rows()).unwrap().unwrap();
+    directory.ask(&[Command::ForgetNames(forget)]);
+    let all = (directory.rows()).scan(
+        Table::State,
+        Bound::Unbounded,
+        Bound::Unbounded,
+        Order::Ascending,
+        usize::MAX,
+    );
+    let has_name =
+        |bytes: &[u8]| bytes.ends_with(b"cy") || bytes.windows(3).any(|it| it == b"\x02cy");
+    let mut rows = all.unwrap();
+    rows.retain(|(key, value)| has_name(key) || has_name(value));
+    assert_eq!(rows, []);
+    assert_eq!(rights(&directory, "ada", CHANNELS - 1), READ | WRITE);
+    directory.ask(&[name_cy(6)]);
+    assert!(Profile::of(directory.rows(), "cy").unwrap().is_some());
+}
+
+#[test]
+fn a_deletion_bans_its_user_until_it_ends_and_keeps_the_bans_of_managers() {
+    let ban = |scope, is_banned| {
+        let (user, change) = ("cy", rules::Change::Ban(is_banned));
+        Command::ChangeRule(ChangeRule {
+            user,
+            scope,
+            change,
+        })
+    };
+    let bans = |directory: &Directory| {
+        let rules = rules::of_user(directory.rows(), "cy").unwrap();
+        Vec::from_iter(rules.iter().filter(|it| it.is_banned).map(|it| it.scope))
+    };
+    let server = Scope::Server(SERVER);
+    for (before, during) in [
+        (false, None),
+        (true, None),
+        (false, Some(true)),
+        (true, Some(false)),
+    ] {
+        let mut directory = team(false);
+        directory.ask(&[ban(server, true), ban(Scope::All, before), DELETE_USER]);
+        if let Some(is_banned) = during {
+            directory.ask(&[ban(Scope::All, is_banned)]);
+        }
+        assert_eq!(bans(&directory), [server, Scope::All]);
+        finish_deletion(&mut directory);
+        let kept = usize::from(during.unwrap_or(before));
+        assert_eq!(bans(&directory), [server, Scope::All][..=kept]);
+        let listed = rules::listed(directory.rows(), List::Bans, Scope::All, "", 9);
+        assert_eq!(listed.unwrap().len(), kept);
+    }
+}
+
+#[test]
+fn the_queue_of_deletions_is_bounded() {
+    let directory = team(false);
+    let mut rows = Overlay::new(directory.rows());
+    let mut request = |user: u64| user_deletions::request(&mut rows, &user.to_string(), 5).unwrap();
+    assert!((0..USER_DELETIONS_MAX).all(|user| request(user).is_ok()));
+    assert_eq!(
+        request(USER_DELETIONS_MAX),
+        Err(UserDeletionRejection::QueueFull)
+    );
+    assert_eq!(request(0), Ok(()));
 }
