@@ -216,7 +216,7 @@ mod tests {
         bytes: usize::MAX,
     };
 
-    fn apply(replicas: &mut Replicas, sequence: u64, commands: &[EncodedCommand]) {
+    fn apply(replicas: &mut Replicas, sequence: u128, commands: &[EncodedCommand]) {
         let mut part = PartBuilder::new(SessionId { node: 1, sequence }, 1);
         for command in commands {
             part.push(command).unwrap();
