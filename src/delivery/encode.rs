@@ -121,10 +121,12 @@ fn write_details(out: &mut Vec<u8>, details: &Details) {
         write_field(out, "thread", &thread);
     }
     if let Some(replies) = details.replies {
-        let (count, last_seq) = (replies.count, replies.last_seq);
+        let (count, last_seq, visible) = (replies.count, replies.last_seq, replies.visible());
         write_text(
             out,
-            format_args!(r#","replies":{{"count":{count},"last_seq":{last_seq}}}"#),
+            format_args!(
+                r#","replies":{{"count":{count},"last_seq":{last_seq},"visible":{visible}}}"#
+            ),
         );
     }
     for (index, reaction) in details.reactions.iter().enumerate() {
@@ -161,7 +163,7 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
         }
         ChangeKind::Snapshot(snapshot) => return write_snapshot(out, change.pos, snapshot),
         ChangeKind::Edited { .. } | ChangeKind::Restarted { .. } => ("edited", "seq"),
-        ChangeKind::Deleted => ("deleted", "seq"),
+        ChangeKind::Deleted | ChangeKind::ReplyDeleted(_) => ("deleted", "seq"),
         ChangeKind::Reaction { .. } => ("reaction", "seq"),
         ChangeKind::Appended { .. } | ChangeKind::Interrupted { .. } => ("appended", "seq"),
         ChangeKind::Trimmed => ("trimmed", "oldest"),
@@ -208,6 +210,10 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
         ChangeKind::Interrupted { index } => {
             write_field(out, "index", index);
             out.extend_from_slice(br#","text":"","end":true,"interrupted":true"#);
+        }
+        ChangeKind::ReplyDeleted(reply) => {
+            write_field(out, "thread", &reply.root);
+            write_field(out, "deleted_replies", &reply.deleted);
         }
         ChangeKind::Deleted
         | ChangeKind::Trimmed

@@ -200,7 +200,10 @@ fn every_node_delivers_and_replays_changes_with_or_without_a_replica() {
                 page[0]["reactions"],
                 json!([{"key": "👍", "count": 1, "me": true}])
             );
-            assert_eq!(page[0]["replies"], json!({"count": 1, "last_seq": 3}));
+            assert_eq!(
+                page[0]["replies"],
+                json!({"count": 1, "last_seq": 3, "visible": 1})
+            );
             assert_eq!(page[1]["deleted"], true);
             assert_eq!(
                 get(api, channel, "messages/1").await["reactions"][0]["me"],

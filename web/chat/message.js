@@ -158,7 +158,7 @@ function stateView(room, { id, seq, streaming, interrupted, deleted }, job) {
 function footer(room, message, thread) {
   const { seq } = message;
   const reactions = groupReactions(message.reactions ?? []);
-  const replies = thread ? 0 : (message.replies?.count ?? 0);
+  const replies = thread ? 0 : (message.replies?.visible ?? message.replies?.count ?? 0);
   if (reactions.length === 0 && replies === 0) return nothing;
   /** @param {(typeof reactions)[number]} reaction */
   const chip = ({ key, count, own }) => html`

@@ -45,7 +45,7 @@ export function panelView(room) {
 function threadView(room, thread) {
   const { seq, view, viewport } = thread;
   const { status, root, hasMore, error } = view.state;
-  const count = root?.replies?.count ?? 0;
+  const count = root?.replies?.visible ?? root?.replies?.count ?? 0;
   const divider = html`<p class="day caption">${count ? counted(count, "reply", "replies") : "No replies yet"}</p>`;
   const expired = html`<p class="log-end muted">The first message of this thread is no longer kept.</p>`;
   const more = html`

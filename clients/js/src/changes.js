@@ -70,11 +70,14 @@ export function applyFrame(messages, frame, username, onUpdate) {
   const { seq } = frame;
   if (frame.type === "message") {
     update(seq, (old) => merge(old, messageOf(frame)));
-    if (frame.thread) update(frame.thread, (root) => countReply(root, seq));
   } else {
     update(seq, (old) =>
       isAfter(frame.pos, old.updated) ? { ...applyChange(old, frame, username), updated: frame.pos } : old,
     );
+  }
+  if ("thread" in frame && frame.thread) {
+    const deleted = frame.type === "deleted" ? frame.deleted_replies : 0;
+    update(frame.thread, (root) => countReplies(root, (root.replies?.count ?? 0) + 1, seq, deleted));
   }
   return messages;
 }
@@ -85,23 +88,24 @@ export function applyFrame(messages, frame, username, onUpdate) {
  * @param {Message} other
  */
 function merge(old, other) {
-  const later = isAfter(other.updated, old.updated) ? other : old;
-  const { replies } = lastReply(other) > lastReply(old) ? other : old;
-  return replies === later.replies ? later : { ...later, replies };
+  const [earlier, later] = isAfter(other.updated, old.updated) ? [old, other] : [other, old];
+  const { count = 0, last_seq = 0, visible = count } = earlier.replies ?? {};
+  return countReplies(later, count, last_seq, count - visible);
 }
 
 /**
+ * Updates a root, unless it includes both the reply `seq` and that many deleted replies.
  * @param {Message} root
+ * @param {number} total The number of replies up to `seq`.
  * @param {number} seq
+ * @returns {Message}
  */
-function countReply(root, seq) {
-  const count = (root.replies?.count ?? 0) + 1;
-  return seq > lastReply(root) ? { ...root, replies: { count, last_seq: seq } } : root;
-}
-
-/** @param {Message} root */
-function lastReply(root) {
-  return root.replies?.last_seq ?? 0;
+function countReplies(root, total, seq, deleted = 0) {
+  let { count = 0, last_seq = 0, visible = count } = root.replies ?? {};
+  if (seq <= last_seq && deleted <= count - visible) return root;
+  deleted = Math.max(deleted, count - visible);
+  if (seq > last_seq) [count, last_seq] = [total, seq];
+  return { ...root, replies: { count, last_seq, visible: count - deleted } };
 }
 
 /**

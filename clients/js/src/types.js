@@ -48,7 +48,7 @@
  * @property {Data} [data]
  * @property {number} [thread] The `seq` of the root, if this is a reply in a thread.
  * @property {readonly string[]} [mentions] The users whom the author has mentioned.
- * @property {{count: number, last_seq: number}} [replies] Of a root. Deleted replies still count.
+ * @property {{count: number, last_seq: number, visible?: number}} [replies] Of a root. `visible` omits deleted replies.
  * @property {readonly Reaction[]} [reactions] In order of first use.
  * @property {number} [edited_at] Unix milliseconds.
  * @property {boolean} [deleted] The text is then empty.
@@ -65,7 +65,7 @@
 /**
  * @typedef {{pos: string} & (
  *   | {type: "edited", seq: number, message: string, data?: Data, edited_at: number, streaming?: boolean}
- *   | {type: "deleted", seq: number}
+ *   | {type: "deleted", seq: number, thread?: number, deleted_replies?: number}
  *   | {type: "reaction", seq: number, key: string, username: string, on: boolean, count: number}
  *   | {type: "appended", seq: number, index: number, text: string, end?: boolean, interrupted?: boolean}
  *   | {type: "trimmed", oldest: number}

@@ -37,9 +37,21 @@ it("a message ignores the changes and replies that it includes, and 3.10 follows
     seq: 1,
     message: "abc",
     updated: "3.10",
-    replies: { count: 2, last_seq: 3 },
+    replies: { count: 2, last_seq: 3, visible: 2 },
   });
   assert.deepEqual(changes, ["3.10"]);
+});
+
+it("a root counts each deleted reply once, even if the channel does not hold the reply", async (t) => {
+  const { join, receive } = await scripted(t);
+  const channel = await join({}, "0");
+  const shown = () => channel.state.messages[0].replies;
+  await receive("message", { seq: 1, replies: { count: 3, last_seq: 4, visible: 2 } });
+  await receive("deleted", { seq: 2, pos: "4.1", thread: 1, deleted_replies: 1 });
+  assert.deepEqual(shown(), { count: 3, last_seq: 4, visible: 2 });
+  await receive("deleted", { seq: 3, pos: "4.2", thread: 1, deleted_replies: 2 });
+  await receive("message", { seq: 5, thread: 1 });
+  assert.deepEqual(shown(), { count: 4, last_seq: 5, visible: 2 });
 });
 
 it("an edit ends a stream, unless it restarts it", async (t) => {
@@ -69,7 +81,7 @@ it("an older page gets the changes that overtook it, and none twice", async (t) 
   const older = [3, 2, 1].map((seq) => ({ seq, message: "old" }));
   respond(page([{ seq: 4, message: "ab", updated: "4.1" }, ...older], "4.1"));
   assert.deepEqual(await loading, [
-    { seq: 2, message: "old", replies: { count: 1, last_seq: 5 } },
+    { seq: 2, message: "old", replies: { count: 1, last_seq: 5, visible: 1 } },
     { seq: 3, message: "", deleted: true, updated: "4.3" },
     { seq: 4, message: "abc", updated: "4.2" },
   ]);

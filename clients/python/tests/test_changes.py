@@ -45,6 +45,7 @@ async def test_a_watch_follows_every_change_and_a_subscription_sees_none(channel
         now = await channel.get(root.seq)
         assert (now.reactions, now.replies) == ((Reaction("👍", 2, True),), Replies(1, reply.seq))
         assert (watch.message(root.seq), watch.pos) == (now, "2.1")
+        assert (now.replies.visible, watch.message(root.seq).replies.visible) == (0, 0)
         assert len({root, now}) == 2
 
         last = await channel.send("last")

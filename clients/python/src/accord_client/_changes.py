@@ -39,8 +39,12 @@ class Edited(Model):
 
 @dataclass(frozen=True, slots=True)
 class Deleted(Model):
+    """For a reply, `thread` is its root, which now has `deleted_replies` deleted replies."""
+
     pos: str
     seq: int
+    thread: int | None = field(default=None, compare=False)
+    deleted_replies: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -194,8 +194,19 @@ class Reaction(Model):
 
 @dataclass(frozen=True, slots=True)
 class Replies(Model):
+    """`visible` omits the deleted replies. It is None from nodes of older versions."""
+
     count: int
     last_seq: int
+    visible: int | None = field(default=None, compare=False)
+
+    def including(self, seq: int, deleted: int) -> Self:
+        """Returns the thread with the reply `seq`, and with at least `deleted` deleted replies."""
+        known = 0 if self.visible is None else self.count - self.visible
+        if seq <= self.last_seq and deleted <= known:
+            return self
+        count = self.count + (seq > self.last_seq)
+        return type(self)(count, max(seq, self.last_seq), count - max(deleted, known))
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,12 +247,11 @@ class Message(Model):
 
         Returns the same object if the event concerns another message or is already included.
         """
-        if isinstance(event, Message):
-            replies = self.replies or Replies(0, 0)
-            if event.thread != self.seq or event.seq <= replies.last_seq:
-                return self
-            return replace(self, replies=Replies(replies.count + 1, event.seq))
-        if isinstance(event, Trimmed) or event.seq != self.seq:
+        if isinstance(event, Message | Deleted) and event.thread == self.seq:
+            deleted = event.deleted_replies if isinstance(event, Deleted) else 0
+            replies = (self.replies or Replies(0, 0)).including(event.seq, deleted)
+            return self if replies is self.replies else replace(self, replies=replies)
+        if isinstance(event, Message | Trimmed) or event.seq != self.seq:
             return self
         if Position.parse(event.pos) <= Position.parse(self.updated or 0):
             return self

@@ -3,7 +3,7 @@
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
-from ._changes import Change, Trimmed
+from ._changes import Change, Deleted, Trimmed
 from ._models import Message
 
 
@@ -31,10 +31,11 @@ class Timeline:
 
     def apply(self, event: Message | Change) -> bool:
         """Returns False for a change that its message already includes."""
+        thread = event.thread if isinstance(event, Message | Deleted) else None
+        if root := self._messages.get(thread or 0):
+            self._messages[root.seq] = root.apply(event)
         match event:
             case Message():
-                if event.thread is not None and (root := self.get(event.thread)):
-                    self._messages[root.seq] = root.apply(event)
                 self._messages[event.seq] = event
                 while len(self._messages) > self.keep:
                     self._messages.popitem(last=False)
@@ -43,7 +44,7 @@ class Timeline:
                     self._messages.popitem(last=False)
             case _ if before := self.get(event.seq):
                 after = self._messages[event.seq] = before.apply(event)
-                return after is not before
+                return after is not before or root is not self._messages.get(thread or 0)
         return True
 
 

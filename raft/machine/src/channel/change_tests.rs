@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::client::Client;
 use super::*;
-use crate::testing::{Replicas, encode_part};
+use crate::testing::{Replicas, encode_part_keeping};
 use crate::{Kind, OpResult, Operation, Pos, Response, SessionId, codec};
 
 const ALL: PageLimit = PageLimit {
@@ -21,6 +21,8 @@ struct Channel {
     next_command: u64,
     clock_ms: u64,
     published: Vec<Committed>,
+    /// Above 0, the batches are those of feature level 11.
+    kept_parts: u8,
 }
 
 impl Channel {
@@ -30,6 +32,7 @@ impl Channel {
             next_command: 1,
             clock_ms: 1_000,
             published: Vec::new(),
+            kept_parts: 0,
         }
     }
 
@@ -38,7 +41,8 @@ impl Channel {
             node: 1,
             sequence: 1,
         };
-        let part = encode_part(session, self.next_command, commands).unwrap();
+        let part =
+            encode_part_keeping(session, self.next_command, self.kept_parts, commands).unwrap();
         self.next_command += commands.len() as u64;
         let applied = self
             .replicas
@@ -680,6 +684,33 @@ fn a_repeat_that_was_not_compared_fails_the_appends_behind_it() {
 }
 
 #[test]
+fn a_root_counts_its_deleted_replies_unless_a_released_program_could_apply_the_batch() {
+    let mut channel = Channel::new();
+    channel.post("root", plain()).unwrap();
+    channel.apply(&vec![post("ada", "reply", None, in_thread(1)); 3]);
+    let mut early = Client::of(&channel);
+    let row = |channel: &Channel, seq| channel.replicas.rows().state[&keys::message(seq)].clone();
+    channel.change(delete(2, None)).unwrap();
+    assert!(row(&channel, 1).ends_with(&[0, 1, 3, 4]));
+    assert!(row(&channel, 2).ends_with(&[1, 0, 0]));
+
+    channel.kept_parts = 1;
+    let reply = post("ada", "reply", None, in_thread(1));
+    channel.apply(&[delete(3, None), delete(3, None), reply, delete(5, None)]);
+    channel.post("last", plain()).unwrap();
+    assert!(row(&channel, 1).ends_with(&[0, 2, 4, 5, 2]));
+    assert!(row(&channel, 5).ends_with(&[1, 0, 3, 1, 2]));
+    let root = channel.message(1);
+    assert_eq!(
+        codec::decode::<Message>(&codec::encode(&root)).unwrap(),
+        root
+    );
+    early.resume(&channel, usize::MAX, 100);
+    assert_eq!(early.messages[&1], root);
+    assert_eq!(root.details.unwrap().replies.unwrap().visible(), 2);
+}
+
+#[test]
 fn a_thread_lasts_as_long_as_its_replies() {
     let mut channel = Channel::new();
     channel.post("root", plain()).unwrap();
@@ -851,9 +882,10 @@ proptest! {
     #[test]
     fn live_and_resuming_clients_converge(
         batches in prop::collection::vec((prop::collection::vec(step(), 1..4), 0..8_usize, 1..4_usize), 1..40),
+        kept_parts in 0..3_u8,
     ) {
         let texts = ["a".to_owned(), "b c".to_owned(), "é".repeat(600)];
-        let mut channel = Channel::new();
+        let mut channel = Channel { kept_parts, ..Channel::new() };
         let (mut live, mut resuming) = (Client::new(USERS[0]), Client::new(USERS[0]));
         for (steps, pages, items) in batches {
             let commands: Vec<_> = steps.iter().map(|step| command(*step, &channel, &texts)).collect();

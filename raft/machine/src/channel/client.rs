@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Change, ChangeKind, Committed, Details, Event, Message, Reaction, Replies};
+use super::{Change, ChangeKind, Committed, Details, Event, Message, Reaction};
 use crate::{Pos, Text};
 
 pub struct Client {
@@ -48,17 +48,19 @@ impl Client {
         {
             let replies = &mut root.details.get_or_insert_default().replies;
             if replies.is_none_or(|replies| replies.last_seq < message.seq) {
-                let count = replies.map_or(0, |replies| replies.count) + 1;
-                *replies = Some(Replies {
-                    count,
-                    last_seq: message.seq,
-                });
+                *replies = Some(replies.unwrap_or_default().with_reply(message.seq));
             }
         }
         self.messages.insert(message.seq, message.clone());
     }
 
     fn change(&mut self, change: &Change) {
+        if let ChangeKind::ReplyDeleted(reply) = change.kind
+            && let Some(root) = self.messages.get_mut(&reply.root)
+            && let Some(replies) = root.details.as_mut().and_then(|it| it.replies.as_mut())
+        {
+            replies.deleted = replies.deleted.max(reply.deleted);
+        }
         let Some(message) = self.messages.get_mut(&change.seq) else {
             return;
         };
@@ -81,7 +83,7 @@ impl Client {
             ChangeKind::Restarted { edited_ms } => {
                 (message.body, details.edited_ms) = (Text::default(), Some(edited_ms));
             }
-            ChangeKind::Deleted => {
+            ChangeKind::Deleted | ChangeKind::ReplyDeleted(_) => {
                 message.body = Text::default();
                 let Details {
                     thread,

@@ -48,7 +48,7 @@ impl From<&ChangeKind> for EventType {
     fn from(kind: &ChangeKind) -> EventType {
         match kind {
             ChangeKind::Edited { .. } | ChangeKind::Restarted { .. } => EventType::Edited,
-            ChangeKind::Deleted => EventType::Deleted,
+            ChangeKind::Deleted | ChangeKind::ReplyDeleted(_) => EventType::Deleted,
             ChangeKind::Reaction { .. } => EventType::Reaction,
             ChangeKind::Appended { .. } | ChangeKind::Interrupted { .. } => EventType::Appended,
             ChangeKind::Trimmed => EventType::Trimmed,

@@ -70,7 +70,7 @@ impl RecordKind {
     pub(super) fn of(kind: &ChangeKind) -> Option<RecordKind> {
         Some(match *kind {
             ChangeKind::Edited { .. } => RecordKind::Edited,
-            ChangeKind::Deleted => RecordKind::Deleted,
+            ChangeKind::Deleted | ChangeKind::ReplyDeleted(_) => RecordKind::Deleted,
             ChangeKind::Reaction { count, .. } => RecordKind::Reaction { count },
             ChangeKind::Appended { index, is_end, .. } => RecordKind::Appended { index, is_end },
             ChangeKind::Interrupted { index } => RecordKind::Interrupted { index },

@@ -53,7 +53,8 @@ pub struct Details {
 impl Encode for Details {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         codec::encode_added(self.mentions.as_ref(), self.data.as_ref(), encoder)?;
-        (self.thread, self.replies, &self.reactions, self.edited_ms).encode(encoder)?;
+        let replies = ThreadRole::from(self.replies);
+        (self.thread, replies, &self.reactions, self.edited_ms).encode(encoder)?;
         (self.is_deleted, self.is_streaming, self.is_interrupted).encode(encoder)?;
         (self.updated, self.text_updated).encode(encoder)
     }
@@ -62,14 +63,14 @@ impl Encode for Details {
 impl<C> Decode<C> for Details {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (mentions, data) = codec::decode_added(decoder, Text::decode)?;
-        let (thread, replies, reactions, edited_ms) = Decode::decode(decoder)?;
+        let (thread, role, reactions, edited_ms) = Decode::decode(decoder)?;
         let (is_deleted, is_streaming, is_interrupted) = Decode::decode(decoder)?;
         let (updated, text_updated) = Decode::decode(decoder)?;
         Ok(Details {
             mentions,
             data,
             thread,
-            replies,
+            replies: ThreadRole::replies(role),
             reactions,
             edited_ms,
             is_deleted,
@@ -83,11 +84,83 @@ impl<C> Decode<C> for Details {
 
 bincode::impl_borrow_decode!(Details);
 
-/// The size of a thread. Deleted replies count.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+/// The size of a thread.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Replies {
+    /// The number of all replies, including deleted ones.
     pub count: u64,
     pub last_seq: u64,
+    /// The number of replies that were deleted from feature level 11 on.
+    pub deleted: u64,
+}
+
+/// The deletion of a reply, as its thread's root counts it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct DeletedReply {
+    pub root: u64,
+    /// The root's [`Replies::deleted`] after this deletion.
+    pub deleted: u64,
+}
+
+/// The encoded form of a message's part in a thread. The first two variants have the bytes of released programs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) enum ThreadRole {
+    #[default]
+    None,
+    Root(u64, u64),
+    RootWithDeletions(u64, u64, u64),
+    DeletedReply(DeletedReply),
+}
+
+impl ThreadRole {
+    pub(super) fn replies(self) -> Option<Replies> {
+        let (count, last_seq, deleted) = match self {
+            ThreadRole::None | ThreadRole::DeletedReply(_) => return None,
+            ThreadRole::Root(count, last_seq) => (count, last_seq, 0),
+            ThreadRole::RootWithDeletions(count, last_seq, deleted) => (count, last_seq, deleted),
+        };
+        Some(Replies {
+            count,
+            last_seq,
+            deleted,
+        })
+    }
+
+    /// Returns the change that reports the message's deletion.
+    pub(super) fn deletion(self) -> ChangeKind {
+        match self {
+            ThreadRole::DeletedReply(reply) => ChangeKind::ReplyDeleted(reply),
+            _ => ChangeKind::Deleted,
+        }
+    }
+}
+
+impl From<Option<Replies>> for ThreadRole {
+    fn from(replies: Option<Replies>) -> ThreadRole {
+        match replies {
+            None => ThreadRole::None,
+            Some(it) if it.deleted == 0 => ThreadRole::Root(it.count, it.last_seq),
+            Some(it) => ThreadRole::RootWithDeletions(it.count, it.last_seq, it.deleted),
+        }
+    }
+}
+
+impl Replies {
+    /// Returns the thread with one more reply.
+    #[must_use]
+    pub fn with_reply(self, seq: u64) -> Replies {
+        Replies {
+            count: self.count + 1,
+            last_seq: seq,
+            ..self
+        }
+    }
+
+    /// Returns the number of replies that are not deleted.
+    #[must_use]
+    pub fn visible(self) -> u64 {
+        self.count.saturating_sub(self.deleted)
+    }
 }
 
 /// The users who reacted to a message with one key.
@@ -208,13 +281,18 @@ pub enum ChangeKind {
     Restarted {
         edited_ms: u64,
     },
+    /// Like `Deleted`, and also changes the root of the message's thread.
+    ReplyDeleted(DeletedReply),
 }
 
 impl ChangeKind {
     /// Returns whether the change alters the text or the data of its message.
     pub(super) fn changes_text(&self) -> bool {
         match self {
-            ChangeKind::Edited { .. } | ChangeKind::Restarted { .. } | ChangeKind::Deleted => true,
+            ChangeKind::Edited { .. }
+            | ChangeKind::Restarted { .. }
+            | ChangeKind::Deleted
+            | ChangeKind::ReplyDeleted(_) => true,
             ChangeKind::Appended { text, .. } => !text.as_bytes().is_empty(),
             ChangeKind::Reaction { .. }
             | ChangeKind::Interrupted { .. }
@@ -242,6 +320,7 @@ impl Change {
             }
             ChangeKind::Snapshot(snapshot) => snapshot.text_bytes(),
             ChangeKind::Deleted
+            | ChangeKind::ReplyDeleted(_)
             | ChangeKind::Interrupted { .. }
             | ChangeKind::Restarted { .. }
             | ChangeKind::Trimmed => 0,

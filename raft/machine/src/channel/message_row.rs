@@ -14,7 +14,7 @@ use std::ops::Bound;
 use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
-use super::message::{Message, Reaction, Replies};
+use super::message::{Message, Reaction, ThreadRole};
 use super::{keys, mentions};
 use crate::{MachineError, Overlay, Pos, Text, View, codec};
 
@@ -44,7 +44,7 @@ pub(super) struct MessageRow {
     pub(super) is_deleted: bool,
     /// Each key and its count, in order of first use.
     pub(super) reactions: Vec<(String, u32)>,
-    pub(super) replies: Option<Replies>,
+    pub(super) thread: ThreadRole,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -223,7 +223,7 @@ impl MessageRow {
             // Erasure removes the list from the log together with the replaced text.
             details.mentions = mentions::of(view, message.seq)?;
         }
-        details.replies = self.replies;
+        details.replies = self.thread.replies();
         details.edited_ms = self.edited.map(|(_, edited_ms)| edited_ms);
         details.is_deleted = self.is_deleted;
         details.is_streaming = stage == Some(StreamStage::Open);

@@ -85,7 +85,9 @@ pub use keys::index as index_key;
 pub use keys::{is_idempotency_row, is_message_row};
 pub use logical_hash::LogicalHash;
 pub use merged_search::{MATCH_BYTES_MAX, Matches, MergedSearch, SearchKey, SearchQuery};
-pub use message::{Change, ChangeKind, Committed, Details, Event, Message, Reaction, Replies};
+pub use message::{
+    Change, ChangeKind, Committed, DeletedReply, Details, Event, Message, Reaction, Replies,
+};
 pub use ops::*;
 pub use preview::{LastMessage, PREVIEW_BYTES_MAX};
 pub use replay::Included;

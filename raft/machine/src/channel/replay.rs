@@ -145,12 +145,15 @@ impl History<'_> {
             examined += rows.len();
             for (first, row) in rows {
                 let mut texts = None;
-                for record in row
-                    .changes
-                    .iter()
-                    .filter(|it| it.pos > after && !is_included(it))
-                {
-                    let Some(change) = self.change(&row, record, &mut targets, &mut texts)? else {
+                for record in row.changes.iter().filter(|it| it.pos > after) {
+                    let is_included = is_included(record);
+                    if is_included && record.kind != RecordKind::Deleted {
+                        continue;
+                    }
+                    let change = self.change(&row, record, &mut targets, &mut texts)?;
+                    // A replayed reply shows its deletion, but the client's copy of the root does not.
+                    let is_needed = |it: &Change| !is_included || it.kind != ChangeKind::Deleted;
+                    let Some(change) = change.filter(is_needed) else {
                         continue;
                     };
                     let flow = changes_limit.take(change.text_bytes());
@@ -220,7 +223,7 @@ impl History<'_> {
             texts.remove(&slot).ok_or(row.damaged_entry())
         };
         Ok(match (kind, target.edited) {
-            (RecordKind::Deleted, _) => change(ChangeKind::Deleted),
+            (RecordKind::Deleted, _) => change(target.thread.deletion()),
             _ if target.is_deleted => None,
             (RecordKind::Edited, Some((edited_at, edited_ms))) if edited_at == pos => {
                 let body = target

@@ -41,6 +41,8 @@ pub struct Frame<'a> {
     updated: Option<&'a str>,
     thread: Option<u64>,
     #[serde(default)]
+    deleted_replies: u64,
+    #[serde(default)]
     oldest: u64,
     pub reactions: Option<IgnoredAny>,
 }
@@ -87,20 +89,17 @@ impl Cut {
             "state" => self.transact(serde_json::from_str(json)?),
             "trimmed" => self.trim(frame.oldest),
             _ if frame.position() <= Some(self.start) => {}
-            "message" => {
+            kind => {
+                let mut record = |seq, json| self.changes.entry(seq).or_default().push(json);
                 if let Some(root) = frame.thread {
-                    let reply = json!({ "type": "message", "seq": frame.seq });
-                    self.changes
-                        .entry(root)
-                        .or_default()
-                        .push(reply.to_string());
+                    let (seq, deleted) = (frame.seq, frame.deleted_replies);
+                    let reply = json!({ "type": "reply", "seq": seq, "deleted_replies": deleted });
+                    record(root, reply.to_string());
+                }
+                if kind != "message" {
+                    record(frame.seq, json.to_owned());
                 }
             }
-            _ => self
-                .changes
-                .entry(frame.seq)
-                .or_default()
-                .push(json.to_owned()),
         }
         Ok(())
     }
@@ -152,7 +151,7 @@ fn ends_with_deletion(changes: &[String]) -> bool {
     let frames = changes
         .iter()
         .map(|json| serde_json::from_str::<Frame<'_>>(json));
-    let last = frames.flatten().rfind(|frame| frame.kind != "message");
+    let last = frames.flatten().rfind(|frame| frame.kind != "reply");
     last.is_some_and(|frame| frame.kind == "deleted")
 }
 
@@ -162,20 +161,27 @@ fn changed(json: &str, updated: Option<Pos>, changes: &[String]) -> Result<Objec
     message.remove("type");
     for json in changes {
         let frame: Frame<'_> = serde_json::from_str(json)?;
-        if frame.kind == "message" {
-            let mut replies: Object = get(&message, "replies")?;
-            if get::<u64>(&replies, "last_seq")? < frame.seq {
-                let count = get::<u64>(&replies, "count")? + 1;
-                set(&mut replies, "count", &count)?;
-                set(&mut replies, "last_seq", &frame.seq)?;
-                set(&mut message, "replies", &replies)?;
-            }
+        if frame.kind == "reply" {
+            count_reply(&mut message, &frame)?;
         } else if frame.position() > updated {
             apply(&mut message, frame.kind, &serde_json::from_str(json)?)?;
             set(&mut message, "updated", &frame.pos)?;
         }
     }
     Ok(message)
+}
+
+/// Updates a root for a new or deleted reply, unless it includes that.
+fn count_reply(root: &mut Object, reply: &Frame<'_>) -> Result<(), Error> {
+    let mut replies: Object = get(root, "replies")?;
+    let (count, last_seq): (u64, u64) = (get(&replies, "count")?, get(&replies, "last_seq")?);
+    let visible = get::<Option<u64>>(&replies, "visible")?.unwrap_or(count);
+    let deleted = count.saturating_sub(visible).max(reply.deleted_replies);
+    let count = count + u64::from(last_seq < reply.seq);
+    set(&mut replies, "count", &count)?;
+    set(&mut replies, "last_seq", &last_seq.max(reply.seq))?;
+    set(&mut replies, "visible", &count.saturating_sub(deleted))?;
+    set(root, "replies", &replies)
 }
 
 fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error> {

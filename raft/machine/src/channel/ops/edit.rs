@@ -8,7 +8,7 @@ use bincode::{BorrowDecode, Encode};
 use super::change::or_reject;
 use super::{ChangeRejection, Changed, ChannelOp, Checked, State};
 use crate::channel::change_keys::{ChangeKey, Stored};
-use crate::channel::message::ChangeKind;
+use crate::channel::message::{ChangeKind, DeletedReply, ThreadRole};
 use crate::channel::message_row::{Body, MessageRow};
 use crate::channel::{keys, mentions, window};
 use crate::directory::CHANGES_LEVEL;
@@ -175,13 +175,37 @@ impl ChannelOp for Delete<'_> {
         row.set_body(state.rows, self.seq, Body::default());
         (row.is_deleted, row.edited, row.stream) = (true, None, None);
         state.agenda.streams.close(state.rows, self.seq);
-        let changed = state.change(self.seq, row, ChangeKind::Deleted);
+        if let Some(reply) = state.count_deleted_reply(self.seq)? {
+            row.thread = ThreadRole::DeletedReply(reply);
+        }
+        let kind = row.thread.deletion();
+        let changed = state.change(self.seq, row, kind);
         state.end_job_of_message(self.seq, true)?;
         Ok(Ok(changed))
     }
 }
 
 impl State<'_, '_> {
+    /// Counts a deletion in the root of the message's thread, if it has one. A batch that a released program could
+    /// apply counts nothing.
+    fn count_deleted_reply(&mut self, seq: u64) -> Result<Option<DeletedReply>, MachineError> {
+        if !self.packs_keys || !self.head.extension.has_message_rows {
+            return Ok(None);
+        }
+        let Some(root) = self.original(seq)?.message.thread() else {
+            return Ok(None);
+        };
+        let mut row = self.target(root)?.unwrap_or_default();
+        let Some(mut replies) = row.thread.replies() else {
+            return Ok(None);
+        };
+        replies.deleted += 1;
+        row.thread = Some(replies).into();
+        self.store_row(root, &row);
+        let deleted = replies.deleted;
+        Ok(Some(DeletedReply { root, deleted }))
+    }
+
     fn delete_user_reactions(&mut self, seq: u64) -> Result<(), MachineError> {
         let [from, to] = [seq, seq + 1].map(|seq| keys::of_message(keys::USER_REACTIONS_TAG, seq));
         let (from, to) = (Bound::Included(&*from), Bound::Excluded(&*to));

@@ -11,7 +11,6 @@ use bincode::{BorrowDecode, Decode, Encode};
 
 use super::change::or_reject;
 use super::{ChangeRejection, ChannelOp, Content, Deliver, Post, PostCall, Schedule, State};
-use crate::channel::message::Replies;
 use crate::channel::message_row::{MessageRow, Stream};
 use crate::channel::{mentions, threads, window};
 use crate::directory::CHANGES_LEVEL;
@@ -183,7 +182,7 @@ impl State<'_, '_> {
             && !self.has_orphans(root)?
         {
             let row = or_reject!(self.target(root)?.map_err(ExtrasRejection::Root));
-            if row.replies.is_none() && self.original(root)?.message.thread().is_some() {
+            if row.thread.replies().is_none() && self.original(root)?.message.thread().is_some() {
                 return Ok(Err(ExtrasRejection::RootIsReply));
             }
             if row.is_deleted {
@@ -216,11 +215,8 @@ impl State<'_, '_> {
         if let Some(root) = extras.thread
             && let Ok(mut row) = self.target(root)?
         {
-            let count = row.replies.map_or(1, |replies| replies.count + 1);
-            row.replies = Some(Replies {
-                count,
-                last_seq: seq,
-            });
+            let replies = row.thread.replies().unwrap_or_default();
+            row.thread = Some(replies.with_reply(seq)).into();
             self.store_row(root, &row);
             threads::add_reply(self.rows, root, seq);
         } else if let Some(root) = extras.thread

@@ -123,7 +123,7 @@ pub struct State<'s, 'v> {
     pub(super) agenda: &'s mut Agenda,
     pub(super) batch: &'s mut Applying,
     pub(super) packed_keys: &'s mut PackedKeys,
-    /// Whether the running batch adds the keys of its posts to `packed_keys`.
+    /// Whether the running batch is from feature level 11 on, and so adds the keys of its posts to `packed_keys`.
     pub(super) packs_keys: bool,
 }
 
