@@ -158,6 +158,13 @@ impl Caller {
         })
     }
 
+    /// Whether the caller's token or the configuration would let it read the whole server, if that were not for members only.
+    pub fn reads_only_as_member(&self, access: &Access, server: Id) -> Result<bool, Refusal> {
+        let scope = Scope::Server(server);
+        let claimed = rights::effective_rights(&self.grants, &[], scope, Visibility::Public)?;
+        Ok(claimed.allow(Right::Read) && !self.inherited_rights(access, scope)?.allow(Right::Read))
+    }
+
     /// Whether the caller finds a channel in a list. It must be one of the `candidates`.
     pub fn lists(
         &self,

@@ -87,14 +87,13 @@ pub async fn list_in_server(
     ServerId(server): ServerId,
 ) -> Result<Response, Problem> {
     let (id, scope) = (server.into_bytes(), Scope::Server(server.into_bytes()));
-    if caller
-        .require(&app.access, Right::Read, scope)
-        .await
-        .is_err()
-    {
+    if let Err(refusal) = caller.require(&app.access, Right::Read, scope).await {
         let visible = caller.visible_servers(&app.access).await?;
         if visible.include(&app.access, id) != Ok(true) {
-            return Ok(json_of(&[(); 0]));
+            return match caller.reads_only_as_member(&app.access, id)? {
+                true => Err(refusal.into()),
+                false => Ok(json_of(&[(); 0])),
+            };
         }
     }
     ops::rules::require_scope(&app, scope).await?;

@@ -24,7 +24,7 @@ use crate::ops::app::App;
 use crate::ops::me::Me;
 use crate::ops::me::inbox::Item;
 use crate::ops::me::inbox::PreferenceFields;
-use crate::ops::me::inbox::Rank;
+use crate::ops::me::ranking::Cursor;
 use crate::ops::members;
 use crate::ops::server_members;
 use crate::parse::parse_id;
@@ -38,13 +38,13 @@ const LIMIT_DEFAULT: usize = 100;
 
 pub(super) async fn list(app: &App, caller: Caller, query: &Query) -> Result<Response, Problem> {
     let (consistency, limit) = (query.consistency()?, query.number("limit", 1..=ITEMS_MAX)?);
-    let before = query.text("cursor")?.map(parse_cursor).transpose()?;
+    let cursor = query.text("cursor")?.map(parse_cursor).transpose()?;
     let me = me(app, caller).await?;
     app.access.prepare_list(consistency).await?;
     let mut memory = shares::read_memory(app, me.caller.share(Scope::All));
     let page = me.inbox(
         app,
-        before,
+        cursor,
         limit.unwrap_or(LIMIT_DEFAULT),
         consistency,
         &mut memory,
@@ -62,9 +62,10 @@ pub(super) async fn list(app: &App, caller: Caller, query: &Query) -> Result<Res
     out.push(b']');
     let mut response = json(out);
     shares::keep(&mut response, memory);
-    if let Some((at_ms, channel)) = next {
+    if let Some(Cursor { before, bound_ms }) = next {
         let kept = paging::kept(query, &["order", "limit", "username", "consistency"]);
-        let link = format!("cursor={at_ms}.{}{kept}", Uuid::from_bytes(channel));
+        let (at_ms, channel) = (before.0, Uuid::from_bytes(before.1));
+        let link = format!("cursor={at_ms}.{channel}.{bound_ms}{kept}");
         link_next(&mut response, "/api/me/channels", &link);
     }
     Ok(response)
@@ -111,8 +112,14 @@ fn write_item(out: &mut Vec<u8>, app: &App, item: &Item) {
     out.push(b'}');
 }
 
-fn parse_cursor(cursor: &str) -> Result<Rank, Problem> {
-    let parse = |(at_ms, id): (&str, &str)| Some((at_ms.parse().ok()?, parse_id(id)?.into_bytes()));
-    let rank = cursor.split_once('.').and_then(parse);
-    rank.ok_or_else(paging::bad_cursor)
+fn parse_cursor(cursor: &str) -> Result<Cursor, Problem> {
+    let parse = || {
+        let (at_ms, rest) = cursor.split_once('.')?;
+        let (channel, bound_ms) = rest.split_once('.')?;
+        Some(Cursor {
+            before: (at_ms.parse().ok()?, parse_id(channel)?.into_bytes()),
+            bound_ms: bound_ms.parse().ok()?,
+        })
+    };
+    parse().ok_or_else(paging::bad_cursor)
 }

@@ -12,8 +12,11 @@ use uuid::Uuid;
 
 use super::app::App;
 use crate::access::Caller;
+use crate::access::Refusal;
 use crate::access::listing::ChannelCandidates;
 use crate::access::listing::VisibleServers;
+use crate::access::rights::Scope;
+use crate::config::rights::Right;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::Subject;
 
@@ -102,13 +105,20 @@ impl ChannelList {
             tokio::task::consume_budget().await;
         }
         unscanned.sort_by_key(|listed| listed.number);
-        Ok(ChannelList {
+        let list = ChannelList {
             app,
             caller,
             server,
             candidates,
             unscanned,
-        })
+        };
+        // An outsider keeps the channels that a stored grant or a membership opens.
+        if list.caller.reads_only_as_member(&list.app.access, server)?
+            && !list.unscanned.iter().any(|it| list.is_visible(it))
+        {
+            return Err(Refusal::MissingRight(Right::Read, Scope::Server(server)).into());
+        }
+        Ok(list)
     }
 
     /// Returns a page in order of creation. Its cursor is the number of a channel that the caller may read.

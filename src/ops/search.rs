@@ -18,7 +18,7 @@ use crate::access::Caller;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 
-/// The number of channels per read of the directory. The task yields between reads.
+/// The number of channels per read of the directory. Each further one takes a turn in the pool `scans`.
 const PAGE_CHANNELS: usize = 500;
 
 const TOO_MANY_CHANNELS: Kind = Kind::new(
@@ -37,9 +37,10 @@ pub async fn in_server(
 ) -> Result<Matches, Problem> {
     server_members::require_level(app).await?;
     let list = ChannelList::new(Arc::clone(app), caller, server, consistency).await?;
-    let (mut listed, mut after) = (Vec::new(), None);
+    let (mut listed, mut after, mut turn) = (Vec::new(), None, None);
     loop {
         let page = list.page(after, PAGE_CHANNELS).await.map_err(read_failed)?;
+        drop(turn);
         listed.extend(page.items);
         if listed.len() > SEARCH_CHANNELS_MAX {
             let detail = format!(
@@ -53,6 +54,7 @@ pub async fn in_server(
             break;
         }
         tokio::task::yield_now().await;
+        turn = Some(app.node.scan_turn(memory).await.map_err(read_failed)?);
     }
     let channels: Vec<_> = listed.iter().map(|it| &it.channel).collect();
     let found = app.node.search(memory, &channels, query, consistency).await;

@@ -1,13 +1,11 @@
 //! Adds and removes the members of a server, and decides whom a request may add to its channels (docs/adr/0055).
 
-use accord_raft::JobsOf;
 use accord_raft::ReadError;
 use accord_raft::Visibility;
 use accord_raft::machine::directory::AddToServer;
 use accord_raft::machine::directory::Admission;
 use accord_raft::machine::directory::AdmissionRejection;
 use accord_raft::machine::directory::PEOPLE_LEVEL;
-use accord_raft::machine::directory::RemoveFromServer;
 use accord_raft::machine::directory::ServerMemberRejection;
 use accord_raft::machine::directory::invites::INVITES_MAX;
 use accord_raft::machine::directory::rules::GRANTS_MAX;
@@ -82,17 +80,20 @@ pub async fn remove(
     } else {
         return Err(Refusal::MissingRight(Right::Manage, scope).into());
     }
+    require_level(app).await?;
     let user = user.as_str();
-    let removal = RemoveFromServer { server, user };
-    let had_access = app.node.change_directory(&removal).await;
-    let had_access =
-        had_access.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))?;
-    // A stranger must not make every node search its schedules.
-    if had_access || manages || caller.check(&app.access, Right::Write, scope).is_ok() {
-        app.node.spread_directory().await;
-        app.node.cancel_jobs(scope, user, JobsOf::User).await;
+    // A stranger has nothing to leave, and must not make the cluster search the server's channels.
+    if !manages
+        && !app
+            .node
+            .has_entered(server, user)
+            .await
+            .map_err(read_failed)?
+    {
+        return Ok(());
     }
-    Ok(())
+    let removed = app.node.remove_from_server(server, user).await;
+    removed.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
 }
 
 /// Returns the checks for the users whom a request adds to a channel, or `None` if it imports history.
@@ -137,7 +138,7 @@ pub async fn require_level(app: &App) -> Result<(), Problem> {
 pub(super) fn not_readmitted() -> Problem {
     Problem::new(
         NOT_A_MEMBER,
-        "This user's removal from the server has ended their part in this conversation; nothing was written. Another of its users can readmit them by opening it.",
+        "This user's removal from the server has ended their part in this conversation. They are readmitted when another of its users next opens it.",
     )
 }
 

@@ -200,9 +200,17 @@ pub async fn pull(
 /// Acknowledges all batches whose leases have not ended.
 pub async fn acknowledge(app: &App, named: &Named, texts: Vec<String>) -> Result<(), Problem> {
     let (subscription, receipts) = parse_receipts(app, named, &texts).await?;
-    let each = (receipts.into_iter()).map(|receipt| app.node.acknowledge(&subscription, receipt));
+    // Each copy of a receipt would be written.
+    let mut distinct: Vec<(Receipt, String)> = Vec::new();
+    for (receipt, text) in receipts.into_iter().zip(texts) {
+        if distinct.iter().all(|(known, _)| *known != receipt) {
+            distinct.push((receipt, text));
+        }
+    }
+    let each = (distinct.iter()).map(|(receipt, _)| app.node.acknowledge(&subscription, *receipt));
+    let results = join_all(each).await;
     let (mut expired, mut failure, mut has_written) = (Vec::new(), None, false);
-    for (text, result) in texts.into_iter().zip(join_all(each).await) {
+    for ((_, text), result) in distinct.into_iter().zip(results) {
         match result {
             Ok(()) => has_written = true,
             Err(ExecuteError::Rejected(_)) => expired.push(text),

@@ -13,7 +13,7 @@ use crate::agents::retry::FailureKind;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Run,
-    /// A ban has missed the job, for example while its channel had no majority.
+    /// A ban or a removal has missed the job, for example while its channel had no majority.
     Cancel,
     Fail(Failure),
 }
@@ -28,6 +28,7 @@ pub(super) fn of(
     let is_banned = |name| node.is_banned(name, channel) == Ok(true);
     if is_banned(job.agent.as_str())
         || work.is_some_and(|it| it.waits > 0) && is_banned(&job.username)
+        || node.has_removal_ended(channel.server, job) == Ok(true)
     {
         return Verdict::Cancel;
     }

@@ -1,9 +1,4 @@
 //! A user's channels in order of their last messages, and the user's preferences for them (docs/adr/0056).
-//!
-//! A channel's clock comes with its head, and is never behind its last message. A page therefore reads previews in order
-//! of the clocks, until no remaining channel can belong to it.
-
-use std::collections::BTreeMap;
 
 use accord_raft::Consistency;
 use accord_raft::PREVIEWS_MAX;
@@ -18,6 +13,9 @@ use uuid::Uuid;
 use super::Me;
 use super::Membership;
 use super::PAGE_RELATIONS;
+use super::ranking::Cursor;
+use super::ranking::Rank;
+use super::ranking::Ranking;
 use crate::access::Refusal;
 use crate::ops::app::App;
 use crate::protocol::channel::MembershipView;
@@ -28,11 +26,6 @@ use crate::protocol::problem::Subject;
 /// The memory of one membership, and of one item of a page together with its JSON.
 const MEMBERSHIP_BYTES: usize = 256;
 const ITEM_BYTES: usize = 4 * PREVIEW_BYTES_MAX;
-/// The minimum number of previews per read, which saves round trips.
-const PREVIEWS_MIN: usize = 32;
-
-/// The time of a channel's last message, or 0 if it has none, and the channel's id. An inbox starts with the highest.
-pub type Rank = (u64, [u8; 16]);
 
 #[derive(Debug)]
 pub struct Item {
@@ -41,6 +34,9 @@ pub struct Item {
     pub preview: Option<Preview>,
 }
 
+/// A membership, and its channel's clock.
+type Clocked = (Membership, u64);
+
 #[derive(Debug, Deserialize)]
 pub struct PreferenceFields {
     muted: Option<bool>,
@@ -48,48 +44,37 @@ pub struct PreferenceFields {
 }
 
 impl Me {
-    /// Returns up to `limit` channels below the rank `before`, and the `before` of the next page.
+    /// Returns a page of up to `limit` channels, and the cursor of the next.
     pub async fn inbox(
         &self,
         app: &App,
-        before: Option<Rank>,
+        cursor: Option<Cursor>,
         limit: usize,
         consistency: Consistency,
         memory: &mut ReadMemory,
-    ) -> Result<(Vec<Item>, Option<Rank>), ReadError> {
-        let mut remaining = self.by_clock(app, limit, memory).await?;
-        let is_wanted = |rank: Rank| before.is_none_or(|before| rank < before);
-        remaining.retain(|(bound, _)| bound.0 > 0 || is_wanted(*bound));
-        // One more than a page shows that another page follows.
-        let mut best = BTreeMap::new();
-        while let Some((highest, _)) = remaining.last()
-            && (best.len() <= limit || best.keys().next() < Some(highest))
-        {
-            let count = (limit + 1 - best.len()).clamp(PREVIEWS_MIN, PREVIEWS_MAX);
-            let batch = remaining.split_off(remaining.len().saturating_sub(count));
+    ) -> Result<(Vec<Item>, Option<Cursor>), ReadError> {
+        let all = self.with_bounds(app, cursor, limit, memory).await?;
+        let mut ranking = Ranking::new(all, cursor, limit);
+        while let Some(batch) = ranking.next_batch() {
             let marked = batch
                 .iter()
-                .map(|(_, it)| (&it.listed.channel, it.member.read_seq));
+                .map(|(_, (it, _))| (&it.listed.channel, it.member.read_seq));
             let (user, marked): (_, Vec<_>) = (self.user.as_str(), marked.collect());
             let mut previews = app.node.previews(user, &marked, consistency).await?;
-            for ((mut at_ms, id), mut membership) in batch {
+            // A channel without a preview is ranked by its clock.
+            for (bound, (mut membership, mut at_ms)) in batch {
                 let preview = previews.remove(&membership.listed.channel.group);
                 if let Some(Preview { last, .. }) = &preview {
                     let last = last.as_ref().map(|it| &it.message);
                     at_ms = last.map_or(0, |it| it.timestamp_ms);
                     membership.head.seq = membership.head.seq.max(last.map_or(0, |it| it.seq));
                 }
-                if is_wanted((at_ms, id)) {
-                    best.insert((at_ms, id), (membership, preview));
-                }
-                if best.len() > limit + 1 {
-                    best.pop_first();
-                }
+                ranking.add(bound, at_ms, (membership, preview));
             }
         }
-        let next = best.keys().nth(1).copied().filter(|_| best.len() > limit);
+        let (page, next) = ranking.finish();
         let mut items = Vec::new();
-        for (membership, preview) in best.into_values().rev().take(limit) {
+        for (membership, preview) in page {
             let mut view = membership.view(app).await?;
             view.muted.get_or_insert(false);
             view.marked_unread.get_or_insert(false);
@@ -126,38 +111,46 @@ impl Me {
         changed.map_err(|error| Problem::of_execute(error, RetryAdvice::Idempotent))
     }
 
-    /// Returns all memberships with an upper bound on their ranks, lowest first.
-    async fn by_clock(
+    /// Returns all memberships with their bounds. Each slice after the first takes a turn in the pool `scans`.
+    async fn with_bounds(
         &self,
         app: &App,
+        cursor: Option<Cursor>,
         limit: usize,
         memory: &mut ReadMemory,
-    ) -> Result<Vec<(Rank, Membership)>, ReadError> {
-        let (mut all, mut after) = (Vec::new(), None);
+    ) -> Result<Vec<(Rank, Clocked)>, ReadError> {
+        let (mut all, mut after, mut turn) = (Vec::new(), None, None);
         loop {
             let page = self
                 .next_memberships(app, &mut after, PAGE_RELATIONS)
                 .await?;
+            drop(turn);
             let count = all.len() + page.len();
             let bytes = MEMBERSHIP_BYTES * count + ITEM_BYTES * count.min(limit + PREVIEWS_MAX);
             memory.wait_for(bytes).await?;
             let channels: Vec<_> = page.iter().map(|it| &it.listed.channel).collect();
-            let activity = app.node.activity(&channels).await?;
+            let activity = app
+                .node
+                .activity(&channels, cursor.map(|it| it.before.0))
+                .await?;
             for mut membership in page {
                 let found = activity.get(&membership.listed.channel.group);
                 membership.head = found.map_or(membership.head, |it| it.head);
                 let with_messages = found.filter(|it| it.head.seq > it.head.trimmed);
-                let bound = (
-                    with_messages.map_or(0, |it| it.clock_ms),
-                    membership.listed.channel.id,
+                let (posted_ms, clock_ms) =
+                    with_messages.map_or((0, 0), |it| (it.posted_ms, it.clock_ms));
+                let bound = (posted_ms, membership.listed.channel.id);
+                all.extend(
+                    membership
+                        .is_shown()
+                        .then_some((bound, (membership, clock_ms))),
                 );
-                all.extend(membership.is_shown().then_some((bound, membership)));
             }
             if after.is_none() {
-                all.sort_unstable_by_key(|(bound, _)| *bound);
                 return Ok(all);
             }
             tokio::task::yield_now().await;
+            turn = Some(app.node.scan_turn(memory).await?);
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod feed;
 pub mod inbox;
+pub mod ranking;
 mod watchers;
 
 use accord_raft::ChannelHead;

@@ -281,6 +281,45 @@ fn one_batch_per_channel_is_out_and_a_failing_one_delays_no_other() {
 }
 
 #[test]
+fn repeated_and_expired_acknowledgements_write_nothing() {
+    run(120, async {
+        let cluster = own_cluster(1).await;
+        let room = room(&cluster.api(1)).await;
+        room.post(&["1"]).await;
+        let worker = Worker::create(
+            &room.api,
+            "/api/subscriptions/w",
+            json!({ "from": "start" }),
+        )
+        .await;
+        let expired = worker.pull(json!({ "lease_ms": 100 })).await;
+        // These receipts stay valid, and are more than a cursor remembers.
+        let mut returned = Vec::new();
+        for _ in 0..20 {
+            let batches = worker.pull(json!({})).await;
+            let mut nack = receipts(&batches);
+            nack["delay_ms"] = json!(0);
+            worker.ok("POST", "/nack", nack).await;
+            returned.extend(batches);
+        }
+        let held = worker.pull(json!({})).await;
+        worker.ack(&held).await;
+        let entries = async || {
+            room.api
+                .channel_view(&room.channel.channel)
+                .await
+                .unwrap()
+                .last
+        };
+        let before = entries().await;
+        worker.ack(&[&held[..], &returned].concat()).await;
+        (worker.refused(("POST", "/ack"), receipts(&expired), 409, "receipt-expired")).await;
+        assert_eq!(entries().await, before);
+        worker.wait_behind(0).await;
+    });
+}
+
+#[test]
 fn a_stalled_subscription_gets_a_gap_and_a_new_one_starts_afresh() {
     run(180, async {
         let cluster = own_cluster(1).await;

@@ -153,6 +153,4 @@ pub type ActError = ExecuteError<ActRejection>;
 pub enum JobsOf {
     Agent,
     AgentOrUser,
-    /// The jobs that a user has started. It selects the user's scheduled messages too.
-    User,
 }

@@ -64,6 +64,10 @@ pub(crate) fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult,
             let is_known = repeat.is_known(&replica.rows).map_err(storage_error)?;
             Ok(QueryResult::Checked(is_known))
         }
+        AgendaQuery::IsStored(acknowledgement) => {
+            let is_stored = acknowledgement.is_stored(&replica.rows);
+            is_stored.map(QueryResult::Checked).map_err(storage_error)
+        }
         AgendaQuery::Detail { seq, has_texts } => {
             let found = channel::job_detail(&replica.rows, *seq, *has_texts);
             Ok(QueryResult::Detail(

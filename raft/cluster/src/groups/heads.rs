@@ -26,6 +26,7 @@ use crate::api::Channel;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
+use crate::groups::sources;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
 
@@ -54,11 +55,13 @@ impl ChannelHead {
     }
 }
 
-/// A channel's head, and an upper bound on the timestamp of its last message.
+/// A channel's head and times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Activity {
     pub head: ChannelHead,
     pub clock_ms: u64,
+    /// The time at which the last message was committed, or else the clock. An imported message has an older timestamp.
+    pub posted_ms: u64,
 }
 
 /// Heads by group number.
@@ -81,13 +84,14 @@ impl Request for ReadHeads {
     type Response = Bincode<Heads, BODY_BYTES_MAX>;
 }
 
-/// Like [`ReadHeads`] for some groups, but also returns their clocks.
+/// Like [`ReadHeads`] for some groups, but also returns their times. The body also has the clock from which
+/// [`Activity::posted_ms`] must be exact.
 pub(crate) struct ReadActivity;
 
 impl Request for ReadActivity {
     const KIND: u8 = 59;
     const LEVEL: u32 = PEOPLE_LEVEL;
-    type Body = Bincode<Vec<u64>, BODY_BYTES_MAX>;
+    type Body = Bincode<(Vec<u64>, Option<u64>), BODY_BYTES_MAX>;
     type Response = Bincode<BTreeMap<u64, Activity>, BODY_BYTES_MAX>;
 }
 
@@ -105,17 +109,20 @@ pub(crate) async fn of(groups: &Arc<Groups>, channels: &[&Channel]) -> Result<He
     ))
 }
 
-/// Like [`of`], with the clocks.
+/// Like [`of`], with the times.
 pub(crate) async fn activity(
     groups: &Arc<Groups>,
     channels: &[&Channel],
+    exact_from_ms: Option<u64>,
 ) -> Result<BTreeMap<u64, Activity>, ReadError> {
     let ask = |(node, ids)| async move {
         if node == groups.ctx.node() {
-            return read_stored(groups, ids).await.ok();
+            return read_activity(groups, ids, exact_from_ms).await.ok();
         }
         let peer = groups.ctx.peer(node).filter(|peer| peer.is_up())?;
-        ReadActivity::call(&peer, &ids, DEADLINE).await.ok()
+        ReadActivity::call(&peer, &(ids, exact_from_ms), DEADLINE)
+            .await
+            .ok()
     };
     let responses = join_all(by_node(groups, channels)?.into_iter().map(ask)).await;
     let mut merged = BTreeMap::<u64, Activity>::new();
@@ -123,6 +130,7 @@ pub(crate) async fn activity(
         let known = merged.entry(group).or_default();
         known.head.raise(found.head);
         known.clock_ms = known.clock_ms.max(found.clock_ms);
+        known.posted_ms = known.posted_ms.max(found.posted_ms);
     }
     Ok(merged)
 }
@@ -159,10 +167,11 @@ pub(crate) async fn serve(
 pub(crate) async fn serve_activity(
     groups: Arc<Groups>,
     _: NodeId,
-    mut ids: Vec<u64>,
+    (mut ids, exact_from_ms): (Vec<u64>, Option<u64>),
 ) -> Result<BTreeMap<u64, Activity>, Rejection> {
     ids.truncate(HEADS_MAX);
-    read_stored(&groups, ids).await.map_err(Rejection::of)
+    let found = read_activity(&groups, ids, exact_from_ms).await;
+    found.map_err(Rejection::of)
 }
 
 /// Returns the head of the local replica, which is empty if this node has none or cannot read it.
@@ -176,16 +185,17 @@ pub(crate) fn local(groups: &Groups, id: GroupId) -> Result<Activity, ReadError>
     // A message is acknowledged before its rows can be read.
     let announced = groups.registry.look(id, |group| group.open_replica());
     let announced = announced.flatten().map_or(0, |replica| replica.tap.head());
+    let clock_ms = match announced > head.seq {
+        true => u64::MAX,
+        false => head.clock_ms,
+    };
     Ok(Activity {
         head: ChannelHead {
             seq: head.seq.max(announced),
             trimmed: head.oldest() - 1,
         },
-        clock_ms: if announced > head.seq {
-            u64::MAX
-        } else {
-            head.clock_ms
-        },
+        clock_ms,
+        posted_ms: clock_ms,
     })
 }
 
@@ -206,6 +216,26 @@ fn by_node(
 
 fn heads_of(found: BTreeMap<u64, Activity>) -> Heads {
     found.into_iter().map(|(id, it)| (id, it.head)).collect()
+}
+
+async fn read_activity(
+    groups: &Arc<Groups>,
+    ids: Vec<u64>,
+    exact_from_ms: Option<u64>,
+) -> Result<BTreeMap<u64, Activity>, ReadError> {
+    let mut found = read_stored(groups, ids).await?;
+    let is_late =
+        |it: &Activity| exact_from_ms.is_some_and(|at_ms| (at_ms..u64::MAX).contains(&it.clock_ms));
+    let late = found.iter().filter(|(_, it)| is_late(it));
+    let posted = read_each(groups, late.map(|(id, _)| *id).collect(), |groups, id| {
+        let rows = sources::rows(groups, id.0)?;
+        let posted_ms = channel::History::new(&rows).and_then(|it| it.last_posted_ms());
+        Ok((id.0, posted_ms.map_err(storage_error)?))
+    });
+    for (id, posted_ms) in posted.await? {
+        found.entry(id).or_default().posted_ms = posted_ms;
+    }
+    Ok(found)
 }
 
 async fn read_stored(

@@ -24,7 +24,7 @@ pub(crate) mod recovery;
 pub(crate) mod registry;
 pub(crate) mod search;
 pub(crate) mod serve;
-mod sources;
+pub(crate) mod sources;
 pub(crate) mod timers;
 pub(crate) mod unopened_head;
 

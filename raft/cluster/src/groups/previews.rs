@@ -68,7 +68,7 @@ pub(crate) async fn of(
     consistency: Consistency,
 ) -> Result<Previews, ReadError> {
     let channels: Vec<_> = marked.iter().map(|(channel, _)| *channel).collect();
-    let chosen = sources::choose(groups, &channels, consistency).await?;
+    let chosen = sources::choose(groups, &channels, consistency, None).await?;
     let ask = |(node, sources)| async move {
         let selection = Selection {
             user: user.to_owned(),

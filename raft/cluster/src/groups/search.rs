@@ -1,5 +1,6 @@
 //! Searches many channels without waking them. Each node scans its share, and the asking node merges the pages.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::fair::Permit;
 use crate::fair::Share;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
@@ -36,6 +38,7 @@ pub const SEARCH_CHANNELS_MAX: usize = 20_000;
 
 /// The number of turns in the pool `scans`, and the time, after which a node ends its page. A turn does as much as a
 /// search of one channel. Every page has to find its place in each channel first, so a shorter one would be wasteful.
+/// That takes one step per channel, whose turns do not count.
 const TURNS_MAX: usize = 20;
 const TIME_MAX: Duration = Duration::from_secs(1);
 /// The timeout for a peer's page, which may include a catch-up and waits for turns.
@@ -67,7 +70,13 @@ pub(crate) async fn of(
     query: &SearchQuery,
     consistency: Consistency,
 ) -> Result<Matches, ReadError> {
-    let chosen = sources::choose(groups, channels, consistency).await?;
+    let mut chosen = BTreeMap::<NodeId, Vec<Source>>::new();
+    for slice in channels.chunks(sources::CHOICES_MAX) {
+        let turn = Some(take_turn(groups, share).await?);
+        for (node, sources) in sources::choose(groups, slice, consistency, turn).await? {
+            chosen.entry(node).or_default().extend(sources);
+        }
+    }
     if chosen.values().map(Vec::len).sum::<usize>() < channels.len() {
         return Err(ReadError::NoLeader);
     }
@@ -92,6 +101,12 @@ pub(crate) async fn of(
     Ok(merged)
 }
 
+/// Waits for a turn in the pool `scans`, as long as a search may.
+pub(crate) async fn take_turn(groups: &Groups, share: Share) -> Result<Permit, ReadError> {
+    let turn = groups.reads.scans.take_within(share, 1, SEARCH_WAIT_MAX);
+    turn.await.ok_or(ReadError::Busy)
+}
+
 pub(crate) async fn serve(
     groups: Arc<Groups>,
     _: NodeId,
@@ -114,15 +129,14 @@ impl Scan {
         while search.next_group().is_some()
             && (!search.has_advanced() || turns < TURNS_MAX && Instant::now() < end)
         {
-            let turn = groups.reads.scans.take_within(share, 1, SEARCH_WAIT_MAX);
-            let (turn, groups) = (turn.await.ok_or(ReadError::Busy)?, Arc::clone(groups));
+            let (turn, groups) = (take_turn(groups, share).await?, Arc::clone(groups));
             let advanced = accord_runtime::blocking(move || {
                 // The turn lasts until the work ends, even if the caller has gone.
                 let _turn = turn;
                 advance(&groups, &mut search, SEARCH_SCAN_MAX).map(|()| search)
             });
             search = advanced.await.unwrap_or(Err(ReadError::Stopping))?;
-            turns += 1;
+            turns += usize::from(search.has_advanced());
         }
         Ok(search.finish())
     }

@@ -26,9 +26,12 @@ use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::fair::Permit;
 use crate::rpc::positions::POSITIONS_MAX;
 use crate::rpc::positions::fetch;
 
+/// The maximum number of channels for which sources are chosen at a time.
+pub(crate) const CHOICES_MAX: usize = POSITIONS_MAX / 2;
 /// The timeout for a peer's positions. The other replicas then stand in for its own.
 const DEADLINE: Duration = Duration::from_secs(1);
 /// The number of replicas that catch up at a time, and the time that they have in all.
@@ -44,43 +47,42 @@ pub(crate) struct Source {
 }
 
 /// Returns the channels that each node reads. It omits those with too few reachable replicas for `consistency`.
+///
+/// It takes at most [`CHOICES_MAX`] channels. A `turn` in the pool `scans` ends once the local replicas are read.
 pub(crate) async fn choose(
     groups: &Arc<Groups>,
     channels: &[&Channel],
     consistency: Consistency,
+    mut turn: Option<Permit>,
 ) -> Result<BTreeMap<NodeId, Vec<Source>>, ReadError> {
     let (rows, own) = (groups.ctx.directory_rows(), groups.ctx.node());
+    let (mut asked, mut placements) = (BTreeMap::<NodeId, Vec<GroupId>>::new(), Vec::new());
+    for channel in channels {
+        let placement = moves::placement(&rows, channel).map_err(storage_error)?;
+        for node in &placement.voters {
+            asked.entry(*node).or_default().push(GroupId(channel.group));
+        }
+        placements.push(placement);
+    }
+    let ask = |(node, ids)| survey(groups, node, ids, turn.take_if(|_| node == own));
+    let surveys: Vec<_> = asked.into_iter().map(ask).collect();
+    drop(turn);
+    let mut reports = BTreeMap::<GroupId, Vec<_>>::new();
+    for (group, report) in join_all(surveys).await.into_iter().flatten() {
+        reports.entry(group).or_default().push(report);
+    }
     let mut chosen = BTreeMap::<NodeId, Vec<Source>>::new();
-    for page in channels.chunks(POSITIONS_MAX) {
-        let (mut asked, mut placements) = (BTreeMap::<NodeId, Vec<GroupId>>::new(), Vec::new());
-        for channel in page {
-            let placement = moves::placement(&rows, channel).map_err(storage_error)?;
-            for node in &placement.voters {
-                asked.entry(*node).or_default().push(GroupId(channel.group));
-            }
-            placements.push(placement);
-        }
-        let surveys = asked
-            .into_iter()
-            .map(|(node, ids)| survey(groups, node, ids));
-        let mut reports = BTreeMap::<GroupId, Vec<_>>::new();
-        for (group, report) in join_all(surveys).await.into_iter().flatten() {
-            reports.entry(group).or_default().push(report);
-        }
-        for (channel, placement) in page.iter().zip(placements) {
-            let reports = reports.remove(&GroupId(channel.group)).unwrap_or_default();
-            let majority = quorum(placement.voters.len());
-            let is_stale = consistency == Consistency::Stale;
-            let found = best(&reports, majority, own);
-            if let Some((node, is_complete)) =
-                found.filter(|_| is_stale || reports.len() >= majority)
-            {
-                chosen.entry(node).or_default().push(Source {
-                    group: channel.group,
-                    channel: channel.id,
-                    must_catch_up: !is_stale && (!is_complete || placement.moving.is_some()),
-                });
-            }
+    for (channel, placement) in channels.iter().zip(placements) {
+        let reports = reports.remove(&GroupId(channel.group)).unwrap_or_default();
+        let majority = quorum(placement.voters.len());
+        let is_stale = consistency == Consistency::Stale;
+        let found = best(&reports, majority, own);
+        if let Some((node, is_complete)) = found.filter(|_| is_stale || reports.len() >= majority) {
+            chosen.entry(node).or_default().push(Source {
+                group: channel.group,
+                channel: channel.id,
+                must_catch_up: !is_stale && (!is_complete || placement.moving.is_some()),
+            });
         }
     }
     Ok(chosen)
@@ -114,6 +116,7 @@ async fn survey(
     groups: &Groups,
     node: NodeId,
     ids: Vec<GroupId>,
+    _turn: Option<Permit>,
 ) -> Vec<(GroupId, (NodeId, ReplicaPosition))> {
     let reports = if node == groups.ctx.node() {
         let own = positions::own(&groups.ctx, &groups.recovery, ids.clone()).await;

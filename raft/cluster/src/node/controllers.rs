@@ -67,6 +67,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     runner.spawn_when(agenda::run::Agenda::start(groups.clone()));
     runner.spawn_when(bans::CopyLeftBans::start(directory.clone()));
     runner.spawn_when(removals::FinishRemovals::start(directory.clone()));
+    runner.spawn_when(agenda::removed::Cancellations::start(directory.clone()));
     runner.spawn_when(retention::Enforcer::start(groups.clone()));
     runner.spawn_when(deletion::stop::StopDeleted::start(directory.clone()));
     runner.spawn_when(deletion::destroy::DestroyDeleted::start(groups.clone()));

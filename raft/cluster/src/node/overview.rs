@@ -10,6 +10,7 @@ use super::Node;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ReadError;
+use crate::fair::Permit;
 use crate::groups::heads;
 use crate::groups::heads::Activity;
 use crate::groups::history::ReadMemory;
@@ -40,15 +41,25 @@ impl Node {
         search::of(self.groups(), share, channels, query, consistency).await
     }
 
-    /// Like [`Node::heads`], but also returns each channel's clock.
+    /// Waits for a turn in the pool `scans`, for one slice of a list that precedes a read of many channels.
+    ///
+    /// # Errors
+    /// `Busy`.
+    pub async fn scan_turn(&self, memory: &ReadMemory) -> Result<Permit, ReadError> {
+        search::take_turn(self.groups(), memory.permit.share()).await
+    }
+
+    /// Like [`Node::heads`], but also returns each channel's times. [`Activity::posted_ms`] is exact in the channels whose
+    /// clocks have reached `exact_from_ms`.
     ///
     /// # Errors
     /// `Storage`.
     pub async fn activity(
         &self,
         channels: &[&Channel],
+        exact_from_ms: Option<u64>,
     ) -> Result<BTreeMap<u64, Activity>, ReadError> {
-        heads::activity(self.groups(), channels).await
+        heads::activity(self.groups(), channels, exact_from_ms).await
     }
 
     /// Returns the previews of at most [`PREVIEWS_MAX`](crate::PREVIEWS_MAX) channels. Each comes with the user's read

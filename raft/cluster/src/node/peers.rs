@@ -112,6 +112,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(search::SearchChannels, search::serve)
         .task(heads::ReadActivity, heads::serve_activity)
         .task(previews::ReadPreviews, previews::serve)
+        .task(agenda::removed::CancelRemoved, agenda::removed::serve)
 }
 
 /// The service that the transport calls for requests and link events.

@@ -1,9 +1,13 @@
 //! Reads the settings of server membership, invitations and blocks, and executes their changes.
 
+use std::time::Duration;
+
 use accord_machine::directory;
 use accord_machine::directory::DirectoryOp;
 use accord_machine::directory::Object;
+use accord_machine::directory::RemoveFromServer;
 use accord_machine::directory::blocks;
+use accord_machine::directory::cancellations;
 use accord_machine::directory::invites;
 use accord_machine::directory::invites::AcceptRejection;
 use accord_machine::directory::invites::CodeHash;
@@ -14,11 +18,16 @@ use futures_util::future::BoxFuture;
 
 use super::Node;
 use crate::api::Consistency;
+use crate::api::ExecuteError;
 use crate::api::ExecuteResult;
+use crate::api::Job;
 use crate::api::ReadError;
 use crate::api::Server;
 use crate::api::WriteError;
 use crate::api::storage_error;
+
+/// The time for which a removal waits for its cancellations. They go on after it.
+const CANCELLATION_WAIT: Duration = Duration::from_secs(3);
 
 /// A read without a consistency is local and stale. Every read fails if the directory cannot be read.
 #[allow(clippy::missing_errors_doc, reason = "all reads fail in the same way")]
@@ -36,6 +45,41 @@ impl Node {
             applied.map_err(|_| WriteError::OutcomeUnknown)?;
             Ok(output)
         })
+    }
+
+    /// Removes a user from a server, and waits until the reachable nodes have applied that. It also waits briefly until the
+    /// channels have cancelled the user's scheduled messages and jobs.
+    pub async fn remove_from_server(&self, server: [u8; 16], user: &str) -> Result<(), WriteError> {
+        let removal = RemoveFromServer { server, user };
+        let removed = self.change_directory(&removal).await;
+        removed.map_err(ExecuteError::into_write)?;
+        let cancelled = async {
+            let mut progress = self.groups().opened_directory().await.consensus.progress();
+            while self.is_cancelling(server, user) == Ok(true) && progress.changed().await.is_ok() {
+            }
+        };
+        let _ = tokio::time::timeout(CANCELLATION_WAIT, cancelled).await;
+        self.spread_directory().await;
+        Ok(())
+    }
+
+    /// Whether a channel may still have scheduled messages or jobs from before the user's removal.
+    pub fn is_cancelling(&self, server: [u8; 16], user: &str) -> Result<bool, ReadError> {
+        cancellations::is_unfinished(&self.ctx().directory_rows(), server, user)
+            .map_err(storage_error)
+    }
+
+    /// Whether the removal of its asker has ended a job. See [`cancellations::includes`].
+    pub fn has_removal_ended(&self, server: [u8; 16], job: &Job) -> Result<bool, ReadError> {
+        let rows = self.ctx().directory_rows();
+        cancellations::includes(&rows, server, &job.username, job.created_ms).map_err(storage_error)
+    }
+
+    /// See [`server_members::has_entered`].
+    pub async fn has_entered(&self, server: [u8; 16], user: &str) -> Result<bool, ReadError> {
+        let directory = self.groups().directory();
+        let replica = directory.caught_up(Consistency::Linearizable).await?;
+        server_members::has_entered(&replica.rows, user, server).map_err(storage_error)
     }
 
     pub fn is_members_only(&self, server: [u8; 16]) -> Result<bool, ReadError> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::channel::Acknowledge;
 use accord_machine::channel::CLOCK_ERROR_MS;
 use accord_machine::directory;
 use accord_machine::directory::AcknowledgeDeletion;
@@ -12,6 +13,7 @@ use accord_machine::directory::Unsubscribe;
 use accord_machine::directory::subscriptions;
 use accord_machine::directory::subscriptions::AcknowledgeRejection;
 use accord_machine::directory::subscriptions::Selection;
+use accord_machine::directory::subscriptions::SubscriptionId;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use futures_util::Stream;
@@ -19,6 +21,8 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
+use crate::api::Channel;
+use crate::api::Consistency;
 use crate::api::EventBatch;
 use crate::api::ExecuteError;
 use crate::api::ExecuteResult;
@@ -41,6 +45,8 @@ use crate::controllers::subscriptions::take::TakeBatches;
 use crate::fair::Permit;
 use crate::groups::offers;
 use crate::rpc::Request;
+use crate::rpc::agenda::AgendaQuery;
+use crate::rpc::agenda::QueryResult;
 
 /// The memory that is reserved before another node is asked for batches, whose size is not known yet.
 const REMOTE_BYTES: usize = 256 << 10;
@@ -174,6 +180,8 @@ impl Node {
 
     /// Commits the acknowledgement of a batch. Repeating it is safe, and that of a deleted channel succeeds.
     ///
+    /// It writes only to advance a cursor or to end a lease, so a worker cannot cause more writes than it has received batches.
+    ///
     /// # Errors
     /// `Expired` if the lease or the era has ended before, or a [`WriteError`].
     pub async fn acknowledge(
@@ -184,13 +192,9 @@ impl Node {
         let (groups, id) = (self.groups(), GroupId(receipt.group));
         let is_expired = self.has_expired(subscription, receipt).await;
         let Some(cursor) = receipt.cursor else {
-            let operation = AcknowledgeDeletion {
-                server: subscription.server,
-                subscription: subscription.id,
-                group: receipt.group,
-                is_expired,
-            };
-            return self.execute_in(&groups.directory(), &operation).await;
+            return self
+                .acknowledge_deletion(subscription, id, is_expired)
+                .await;
         };
         let find = || directory::channel_of_group(&self.ctx().directory_rows(), id.0);
         if matches!(find(), Ok(None)) {
@@ -202,9 +206,7 @@ impl Node {
         }
         let operation = take::acknowledgement(subscription, cursor, receipt.lease, is_expired);
         let result = match find().map_err(|_| WriteError::NoLeader)? {
-            // Only a repeat can succeed, so it yields to other writes.
-            Some(channel) if is_expired => self.submit(&Arc::new(channel), &operation).await,
-            Some(channel) => self.execute(&Arc::new(channel), &operation).await,
+            Some(channel) => (self.advance_cursor(&Arc::new(channel), &operation, receipt)).await,
             None => Err(WriteError::Deleted.into()),
         };
         match result {
@@ -274,18 +276,76 @@ impl Node {
         self.groups().wait_until_resumed().await;
     }
 
+    async fn advance_cursor(
+        &self,
+        channel: &Arc<Channel>,
+        operation: &Acknowledge,
+        receipt: Receipt,
+    ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
+        // A stale read can only miss a repeat, which then costs a write. A refusal needs the current cursor.
+        let consistency = match operation.is_expired {
+            true => Consistency::Linearizable,
+            false => Consistency::Stale,
+        };
+        let checked = self.agenda(channel, consistency, AgendaQuery::IsStored(*operation));
+        let is_stored = match checked.await {
+            Ok(QueryResult::Checked(is_stored)) => is_stored,
+            Err(ReadError::NotFound) => return Err(WriteError::Deleted.into()),
+            Ok(_) | Err(_) => return Err(WriteError::NoLeader.into()),
+        };
+        if operation.is_expired {
+            return is_stored.then_some(()).ok_or(EXPIRED);
+        }
+        match is_stored && !self.is_leased(operation.subscription, receipt).await {
+            true => Ok(()),
+            false => self.execute(channel, operation).await,
+        }
+    }
+
+    async fn acknowledge_deletion(
+        &self,
+        subscription: &Subscription,
+        id: GroupId,
+        is_expired: bool,
+    ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
+        let directory = self.groups().directory();
+        let replica = directory.caught_up(Consistency::Linearizable).await;
+        let rows = &replica.map_err(|_| WriteError::NoLeader)?.rows;
+        let found = subscriptions::deleted_channel(rows, subscription, id.0);
+        let operation = AcknowledgeDeletion {
+            server: subscription.server,
+            subscription: subscription.id,
+            group: id.0,
+            is_expired,
+        };
+        match found.map_err(|_| WriteError::NoLeader)? {
+            None => Ok(()),
+            Some(_) if is_expired => Err(EXPIRED),
+            Some(_) => self.execute_in(&directory, &operation).await,
+        }
+    }
+
     /// The deadline is by the clock of the receipt's node, so that node decides if this one's clock may be ahead.
     async fn has_expired(&self, subscription: &Subscription, receipt: Receipt) -> bool {
         let late_ms = self.now_ms().saturating_sub(receipt.expires_ms);
+        match receipt.node != self.id() && (1..=CLOCK_ERROR_MS).contains(&late_ms) {
+            true => !self.is_leased(subscription.id, receipt).await,
+            false => late_ms > 0,
+        }
+    }
+
+    /// Asks the receipt's node whether it still has the lease. One that cannot be reached loses its leases anyway.
+    async fn is_leased(&self, subscription: SubscriptionId, receipt: Receipt) -> bool {
+        let lease = (subscription, receipt.group, receipt.lease);
         match self.ctx().peer(receipt.node) {
-            Some(peer) if (1..=CLOCK_ERROR_MS).contains(&late_ms) => {
-                let lease = (subscription.id, receipt.group, receipt.lease);
-                !matches!(
-                    IsLeased::call(&peer, &lease, ROUND_TRIP_MAX).await,
-                    Ok(true)
-                )
-            }
-            _ => late_ms > 0,
+            Some(peer) => matches!(
+                IsLeased::call(&peer, &lease, ROUND_TRIP_MAX).await,
+                Ok(true)
+            ),
+            None => matches!(
+                take::serve_is_leased(self.groups(), receipt.node, lease),
+                Ok(true)
+            ),
         }
     }
 

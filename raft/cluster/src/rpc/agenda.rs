@@ -1,6 +1,7 @@
 //! The wire format in which a node without a replica reads jobs and scheduled messages from a peer.
 
 use accord_machine::Response;
+use accord_machine::channel::Acknowledge;
 use accord_machine::channel::JobDetail;
 use accord_machine::channel::KeyedRequest;
 use accord_machine::channel::Repeat;
@@ -96,6 +97,8 @@ pub(crate) enum AgendaQuery {
         seq: u64,
         has_texts: bool,
     },
+    /// Checks whether an acknowledgement needs no write. It needs feature level 11.
+    IsStored(Acknowledge),
 }
 
 /// The wire form of [`JobKind`].

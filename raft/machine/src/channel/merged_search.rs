@@ -27,6 +27,8 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 const ROUND_MESSAGES: usize = 128_000;
 /// The work of a step besides its messages, counted in messages.
 const STEP_COST: usize = 64;
+/// The work of a binary search in a channel's index, and of reading two log entries.
+const SEEK_COST: usize = 256;
 
 /// The place of a message among those of all channels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -169,7 +171,7 @@ impl MergedSearch {
         };
         let from = match cursor.next_seq {
             Some(seq) => self.scan(history, &mut cursor, seq, work)?,
-            None => history.start(&mut cursor)?,
+            None => history.start(&mut cursor, work)?,
         };
         if from >= history.head.oldest() {
             cursor.next_seq = Some(from);
@@ -239,8 +241,9 @@ impl MergedSearch {
 }
 
 impl History<'_> {
-    /// Returns the newest message below the bound of a new cursor, and lowers the bound to the channel's clock.
-    fn start(&self, cursor: &mut Cursor) -> Result<u64, MachineError> {
+    /// Returns the newest message below the bound of a new cursor, and lowers the bound to the channel's clock or to that
+    /// message. A page therefore scans no channel before the merge has reached it.
+    fn start(&self, cursor: &mut Cursor, work: &mut PageLimit) -> Result<u64, MachineError> {
         let (before, head) = (cursor.bound, &self.head);
         let above_all = SearchKey {
             timestamp_ms: head.clock_ms,
@@ -252,14 +255,23 @@ impl History<'_> {
             return Ok(head.seq);
         }
         let (at_ms, after_ms) = (before.timestamp_ms, before.timestamp_ms.saturating_add(1));
-        match cursor.channel.cmp(&before.channel) {
-            std::cmp::Ordering::Less => self.last_before(after_ms),
-            std::cmp::Ordering::Greater => self.last_before(at_ms),
+        work.items = work.items.saturating_sub(SEEK_COST);
+        let seq = match cursor.channel.cmp(&before.channel) {
+            std::cmp::Ordering::Less => self.last_before(after_ms)?,
+            std::cmp::Ordering::Greater => self.last_before(at_ms)?,
             std::cmp::Ordering::Equal => {
                 let (older, equal) = (self.last_before(at_ms)?, self.last_before(after_ms)?);
-                Ok(before.seq.saturating_sub(1).min(equal).max(older))
+                before.seq.saturating_sub(1).min(equal).max(older)
             }
+        };
+        if seq >= head.oldest() {
+            cursor.bound = SearchKey {
+                timestamp_ms: expiry::timestamp(self.view, seq)?,
+                channel: cursor.channel,
+                seq: seq + 1,
+            };
         }
+        Ok(seq)
     }
 
     /// Returns the last message with a timestamp below `cutoff_ms`. It searches the index, and reads only one log entry
@@ -349,9 +361,13 @@ mod tests {
         let own = (0..).take(all.len()).filter(|id: &u8| id % 2 == parity);
         let own: Vec<_> = own.map(|id| (id.into(), [id; 16])).collect();
         let (mut search, mut work) = (MergedSearch::new(query.clone(), &own), ALL);
+        let mut first_steps = 0;
         while let Some(group) = search.next_group()
             && (steps > 0 || !search.has_advanced())
         {
+            // Only the channel of the last page's end may need a scan before the page has advanced.
+            first_steps += usize::from(!search.has_advanced());
+            assert!(first_steps <= own.len() + 1, "{query:?}");
             let history = History::new(all[usize::try_from(group).unwrap()].rows()).unwrap();
             assert!(search.step(&history, &mut work).unwrap().is_continue());
             steps = steps.saturating_sub(1);

@@ -3,8 +3,9 @@
 use bincode::{Decode, Encode};
 
 use super::history::History;
+use super::index::index_at;
 use super::message::Message;
-use crate::MachineError;
+use crate::{MachineError, Pos};
 
 /// The size to which a preview's text is cut, and above which it has no data.
 pub const PREVIEW_BYTES_MAX: usize = 1_024;
@@ -18,6 +19,18 @@ pub struct LastMessage {
 }
 
 impl History<'_> {
+    /// Returns the time at which the last message was committed, or 0 if no message is retained. It reads no log entry.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    pub fn last_posted_ms(&self) -> Result<u64, MachineError> {
+        if self.head.seq < self.head.oldest() {
+            return Ok(0);
+        }
+        let found = index_at(self.view, Pos::of(self.head.seq))?;
+        (found.map(|(_, row)| row.timestamp_ms)).ok_or(MachineError::Row("message index"))
+    }
+
     /// Returns `None` if no message is retained.
     ///
     /// # Errors

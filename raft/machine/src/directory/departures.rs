@@ -89,7 +89,8 @@ pub(super) fn record(
 }
 
 fn is_departure(old: Relation, new: Relation) -> bool {
-    let Some(before) = old.member.filter(|_| !old.is_banned) else {
+    let was_gone = old.is_banned || old.is_former() && new.is_former();
+    let Some(before) = old.member.filter(|_| !was_gone) else {
         return false;
     };
     new.member.is_none_or(|after| match after.left_at {

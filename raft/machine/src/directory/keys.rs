@@ -57,7 +57,10 @@
 //! | `41` scope | the subscriptions of a server or of the cluster |
 //! | `42` scope, subscription (16 bytes), group u64 BE | a deleted channel that the subscription has not reported |
 //! | `43` | the revision of the last change to a subscription |
-//! | `44` | the number of deleted channels that subscriptions have reported |
+//! | `44` | the revision of the last change to the rows with the tag `42` |
+//! | `45` slot u64 BE | a revision, and the key of the row that changed in it |
+//! | `46` scope | the number of the last removal from a server whose cancellations are unfinished |
+//! | `47` scope, user | the unfinished cancellation of a removed user's scheduled messages and jobs |
 //! | `48` object | exists if the server is for members only |
 //! | `49` | exists once a server has been for members only |
 //! | `4a` | the counts of removals from servers |
@@ -127,7 +130,10 @@ const AGENT_CALLS_TAG: u8 = 0x40;
 const SUBSCRIPTIONS_TAG: u8 = 0x41;
 const UNDELIVERED_TAG: u8 = 0x42;
 const SUBSCRIPTION_REVISION_TAG: u8 = 0x43;
-const ACKNOWLEDGED_DELETIONS_TAG: u8 = 0x44;
+const UNDELIVERED_REVISION_TAG: u8 = 0x44;
+const UNDELIVERED_CHANGE_TAG: u8 = 0x45;
+const CANCELLING_TAG: u8 = 0x46;
+const CANCELLATION_TAG: u8 = 0x47;
 const HAS_MEMBERS_ONLY_TAG: u8 = 0x49;
 const REMOVAL_COUNTS_TAG: u8 = 0x4a;
 const REMOVAL_TAG: u8 = 0x4b;
@@ -346,8 +352,12 @@ pub(super) fn subscription_revision() -> Vec<u8> {
     vec![SUBSCRIPTION_REVISION_TAG]
 }
 
-pub(super) fn acknowledged_deletions() -> Vec<u8> {
-    vec![ACKNOWLEDGED_DELETIONS_TAG]
+pub(super) fn undelivered_revision() -> Vec<u8> {
+    vec![UNDELIVERED_REVISION_TAG]
+}
+
+pub(super) fn undelivered_change(slot: u64) -> Vec<u8> {
+    key(UNDELIVERED_CHANGE_TAG, &[&slot.to_be_bytes()])
 }
 
 pub(super) fn quota_revision() -> Vec<u8> {
@@ -482,6 +492,18 @@ pub(super) fn removal(server: [u8; 16], user: &str) -> Vec<u8> {
 
 pub(super) fn removals() -> KeyRange {
     KeyRange::with_prefix(vec![REMOVAL_TAG], None)
+}
+
+pub(super) fn cancelling(server: [u8; 16]) -> Vec<u8> {
+    scoped(CANCELLING_TAG, Scope::Server(server), &[])
+}
+
+pub(super) fn cancelling_after(server: Option<[u8; 16]>) -> KeyRange {
+    KeyRange::with_prefix(vec![CANCELLING_TAG], server.map(cancelling).as_deref())
+}
+
+pub(super) fn cancellation(server: [u8; 16], user: &str) -> Vec<u8> {
+    scoped(CANCELLATION_TAG, Scope::Server(server), user.as_bytes())
 }
 
 pub(super) fn invite(server: [u8; 16], id: &[u8]) -> Vec<u8> {

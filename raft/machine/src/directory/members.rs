@@ -30,6 +30,9 @@ pub const CHANGES_KEPT: u64 = 4_096;
 const VERSION: u8 = 1;
 /// Adds the number of a removal, and the member's preferences.
 const EXTENDED_VERSION: u8 = 2;
+/// The `left_at` of a former user of a direct conversation, and of one who has asked to return. No head exceeds them.
+const REMOVED: u64 = u64::MAX;
+const RETURNING: u64 = u64::MAX - 1;
 
 /// Identifies a channel by the id of its server and its own id.
 pub type ChannelIds = ([u8; 16], [u8; 16]);
@@ -152,11 +155,19 @@ impl Relation {
             rights: 0,
             is_banned: self.is_banned,
             member: former.map(|member| Member {
-                left_at: Some(u64::MAX),
+                left_at: Some(REMOVED),
                 preferences: Preferences::default(),
                 ..member
             }),
         }
+    }
+
+    /// Returns the relation of a former user of a direct conversation who has asked to return.
+    pub(super) fn returning(mut self) -> Relation {
+        if let Some(member) = &mut self.member {
+            member.left_at = Some(RETURNING);
+        }
+        self
     }
 
     /// Returns the relation of a former user of a direct conversation who enters it again.
@@ -170,7 +181,12 @@ impl Relation {
     /// Whether the user belongs to a direct conversation, but has been removed from its server.
     #[must_use]
     pub fn is_former(&self) -> bool {
-        self.member.is_some_and(|it| it.left_at == Some(u64::MAX))
+        self.member.is_some_and(|it| it.left_at >= Some(RETURNING))
+    }
+
+    /// Whether a former user has opened the conversation since the removal.
+    pub(super) fn is_returning(&self) -> bool {
+        self.member.is_some_and(|it| it.left_at == Some(RETURNING))
     }
 
     pub(super) fn is_counted(&self) -> bool {

@@ -13,6 +13,7 @@
 pub mod agents;
 pub mod ban_copies;
 pub mod blocks;
+pub mod cancellations;
 pub mod deletion;
 pub mod departures;
 pub mod external_ids;
@@ -33,6 +34,7 @@ pub mod settings;
 pub mod subscriptions;
 #[cfg(test)]
 mod tests;
+pub mod undelivered;
 pub mod visibility;
 
 use std::collections::BTreeMap;

@@ -9,10 +9,11 @@
 use accord_types::Table;
 use bincode::{Decode, Encode};
 
+use super::cancellations::{self, Unfinished};
 use super::keys::{self, ObjectRow};
 use super::members::{self, ChannelIds};
 use super::rules::{self, Change, Rule, RuleRejection, Scope};
-use super::{Object, get, invites, put, scan};
+use super::{Object, get, has_server, invites, put, scan};
 use crate::{MachineError, Overlay, View};
 
 /// The maximum number of relations that one command rewrites.
@@ -96,23 +97,42 @@ pub(super) fn add(
     rules::change(rows, user, Scope::Server(server), grant)
 }
 
-/// Ends the user's grants, memberships and invitations in a server. Returns whether the user had a grant or a relation.
+/// Whether the user has a grant or a relation in the server, or a removal from it whose cancellation is unfinished.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn has_entered(view: &dyn View, user: &str, server: [u8; 16]) -> Result<bool, MachineError> {
+    let is_within =
+        |scope| matches!(scope, Scope::Server(id) | Scope::Channel(id, _) if id == server);
+    let rules = rules::of_user(view, user)?;
+    Ok(rules.iter().any(|it| it.rights != 0 && is_within(it.scope))
+        || !members::of_user(view, user, Some(server), None, 1)?.is_empty()
+        || cancellations::is_unfinished(view, server, user)?)
+}
+
+/// Ends the user's grants, memberships and invitations in a server, and begins the cancellation of their scheduled
+/// messages and jobs.
 pub(super) fn remove(
     rows: &mut Overlay<'_>,
     user: &str,
     server: [u8; 16],
-) -> Result<bool, MachineError> {
+    now_ms: u64,
+) -> Result<(), MachineError> {
     let had_grants = rules::revoke_in_server(rows, user, server)?;
     invites::remove_those_of(rows, server, user)?;
     let has_relations = !members::of_user(rows, user, Some(server), None, 1)?.is_empty();
     if had_grants || has_relations {
         rules::record_change(rows, user)?;
     }
+    let mut counts = Removals::of(rows)?;
+    counts.unfinished += u64::from(has_relations && unfinished(rows, user, server)?.is_none());
+    counts.last += 1;
+    put(rows, keys::removal_counts(), VERSION, &counts);
+    if has_server(rows, &server)? {
+        let through = counts.last;
+        cancellations::begin(rows, Unfinished { server, through }, user, now_ms);
+    }
     if has_relations {
-        let mut counts = Removals::of(rows)?;
-        counts.unfinished += u64::from(unfinished(rows, user, server)?.is_none());
-        counts.last += 1;
-        put(rows, keys::removal_counts(), VERSION, &counts);
         let removal = Removal {
             number: counts.last,
             server,
@@ -122,7 +142,7 @@ pub(super) fn remove(
         put(rows, keys::removal(server, user), VERSION, &removal);
         advance(rows, removal)?;
     }
-    Ok(had_grants || has_relations)
+    Ok(())
 }
 
 /// Takes the next step of one unfinished removal, if there is any.

@@ -8,20 +8,20 @@ use bincode::{Decode, Encode};
 use super::keys::{self, KeyRange};
 use super::rules::Scope;
 use super::visibility::{self, Visibility};
-use super::{Channel, get, put, scan};
+use super::{Channel, get, put, scan, undelivered};
 use crate::{MachineError, Overlay, View};
 
 /// The maximum number of subscriptions of one server, and of the cluster. It bounds the cursors in a channel.
 pub const SUBSCRIPTIONS_MAX: u8 = 16;
 /// The number of undelivered deletions that one command removes with their subscription.
 const REMOVED_ROWS_MAX: usize = 4_096;
-const VERSION: u8 = 1;
+pub(super) const VERSION: u8 = 1;
 
 /// Random bytes that clients never see. A subscription that reuses a name has another id.
 pub type SubscriptionId = [u8; 16];
 
-/// The parts of the directory that deliveries depend on: the [`revision`], the numbers of deletions and of those
-/// acknowledged, and the next group. Each only rises.
+/// The parts of the directory that deliveries depend on: the [`revision`], the number of deletions, the
+/// revision of the undelivered ones, and the next group. Each only rises.
 pub type Version = [u64; 4];
 
 /// The types of event that a subscription can select. The position of a variant is its bit in [`EventTypes`].
@@ -131,14 +131,9 @@ pub fn version(view: &dyn View) -> Result<Version, MachineError> {
     Ok([
         revision(view)?,
         super::deletion::count(view)?,
-        acknowledged_deletions(view)?,
+        undelivered::revision(view)?,
         super::next_group(view)?,
     ])
-}
-
-/// Returns the number of deletions that subscriptions have acknowledged.
-fn acknowledged_deletions(view: &dyn View) -> Result<u64, MachineError> {
-    Ok(get(view, &keys::acknowledged_deletions(), VERSION, "count")?.unwrap_or(0))
 }
 
 /// Lists the subscriptions of a server or of the cluster, by name.
@@ -176,37 +171,6 @@ pub fn deleted_channel(
 ) -> Result<Option<DeletedChannel>, MachineError> {
     let key = keys::undelivered(subscription.scope(), &subscription.id, Some(group));
     get(view, &key, VERSION, "deleted channel")
-}
-
-/// Returns up to `limit` deleted channels of each subscription. The cost does not depend on the subscriptions without any.
-///
-/// # Errors
-/// If the rows cannot be read.
-pub fn deleted_channels(
-    view: &dyn View,
-    limit: usize,
-) -> Result<Vec<DeletedChannel>, MachineError> {
-    let (mut found, mut after) = (Vec::new(), None);
-    let prefix_of = |key: &[u8]| Some(key.split_last_chunk::<8>()?.0.to_vec());
-    loop {
-        let range = keys::all_undelivered(after.as_deref());
-        let first: Vec<(_, DeletedChannel)> =
-            scan(view, &range, 1, prefix_of, VERSION, "deleted channel")?;
-        let Some((prefix, _)) = first.into_iter().next() else {
-            return Ok(found);
-        };
-        after = Some([&prefix[..], &u64::MAX.to_be_bytes()].concat());
-        let range = KeyRange::with_prefix(prefix, None);
-        let rows: Vec<((), DeletedChannel)> = scan(
-            view,
-            &range,
-            limit,
-            |_| Some(()),
-            VERSION,
-            "deleted channel",
-        )?;
-        found.extend(rows.into_iter().map(|((), it)| it));
-    }
 }
 
 /// Replaces the subscriptions of a scope, and raises the revision.
@@ -256,6 +220,7 @@ pub(super) fn record_deletion(
             };
             let key =
                 keys::undelivered(subscription.scope(), &subscription.id, Some(channel.group));
+            undelivered::record_change(rows, Some(&key))?;
             put(rows, key, VERSION, &deleted);
         }
     }
@@ -264,9 +229,8 @@ pub(super) fn record_deletion(
 
 /// Removes one deleted channel of a subscription.
 pub(super) fn acknowledge(rows: &mut Overlay<'_>, key: Vec<u8>) -> Result<(), MachineError> {
+    undelivered::record_change(rows, Some(&key))?;
     rows.delete(Table::State, key);
-    let count = acknowledged_deletions(rows)? + 1;
-    put(rows, keys::acknowledged_deletions(), VERSION, &count);
     Ok(())
 }
 
@@ -280,6 +244,9 @@ pub(super) fn remove_deleted_channels(
     let (from, to) = range.bounds();
     let found = rows.scan(Table::State, from, to, Order::Ascending, REMOVED_ROWS_MAX)?;
     let is_done = found.len() < REMOVED_ROWS_MAX;
+    if !is_done {
+        undelivered::record_change(rows, None)?;
+    }
     for (key, _) in found {
         rows.delete(Table::State, key);
     }

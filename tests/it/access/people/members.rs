@@ -3,10 +3,12 @@
 use accord_jepsen::{percent_encode, wait_until};
 
 use super::*;
+use crate::access::private::unread::sleepy_team;
 use crate::access::private::{me_socket, next_frame};
 use crate::access::rights::{routes, target};
 use crate::access::{close_code, now};
 use crate::erasure::{self, files::Files};
+use crate::hibernation::{asleep, wakes_of};
 use crate::multiplex::{join, next};
 use crate::support::SOON;
 
@@ -47,7 +49,6 @@ fn no_route_of_a_server_for_members_only_answers_an_outsider_or_a_former_member(
                     let answer = send(&api, method, &target(path, channel), body).await;
                     assert!(
                         [401, 403, 404].contains(&answer.status)
-                            || method == "GET" && answer.text() == "[]\n"
                             || path.contains("/jobs/{job}/") && answer.status == 400,
                         "{method} {path}: {}",
                         answer.text()
@@ -213,8 +214,123 @@ fn a_removal_ends_sockets_schedules_and_jobs_on_every_node_and_joining_revives_n
                 json!([])
             );
         }
-        assert_eq!(open_direct(&cy[1], id, &["ada"]).await, direct);
+        let (open, with_ada) = (format!("{server}/direct"), json!({ "users": ["ada"] }));
+        for (method, status, kind) in [("PUT", 403, "banned"), ("DELETE", 409, "not-a-member")] {
+            done(&ada, method, "/api/me/blocks/cy").await;
+            assert_kind(
+                &send(&cy[1], "POST", &open, with_ada.clone()).await,
+                status,
+                kind,
+            );
+        }
+        assert_eq!(post(&cy[2], &direct).await, 404);
+        assert_eq!(open_direct(&ada, id, &["cy"]).await, direct);
         assert_eq!(post(&cy[2], &direct).await, 201);
+    });
+}
+
+#[test]
+fn a_removal_reaches_a_channel_that_was_down_even_after_a_crash_and_a_return() {
+    run(180, async {
+        let it = sleepy_team(1).await;
+        let (server, channel) = (it.server(), &it.channel);
+        let view = it.admin.channel_view(&channel.channel).await.unwrap();
+        let (holder, asker) = (view.replicas[0], view.replicas[0] % 3 + 1);
+        let [ada, cy] = ["ada", "cy"].map(|user| it.user(asker, user));
+        let (admin, member) = (
+            &it.admins()[asker as usize - 1],
+            format!("{server}/members/cy"),
+        );
+        ok(
+            admin,
+            "PUT",
+            &format!("{server}/agents/bot"),
+            json!({ "kind": "worker" }),
+        )
+        .await;
+        write(&cy, channel, json!({ "message": "/bot hello" })).await;
+        let due = now() + 6;
+        for (api, at_ms) in [
+            (&cy, due * 1_000),
+            (&ada, due * 1_000 + 1),
+            (&cy, (due + 3_600) * 1_000),
+        ] {
+            let later = json!({ "message": "later", "deliver_at": at_ms });
+            assert_eq!(
+                send(api, "POST", &channel.messages(), later).await.status,
+                202
+            );
+        }
+        it.cluster.kill(holder).unwrap();
+        for method in ["DELETE", "PUT"] {
+            let changed = wait_until(method, SOON * 2, || async {
+                let status = status(admin, method, &member).await;
+                (status == 204).then_some(()).ok_or(status.to_string())
+            });
+            changed.await.unwrap();
+        }
+        it.cluster.kill_all().unwrap();
+        let is_due = || async { (now() > due).then_some(()).ok_or(String::new()) };
+        wait_until("the due time", SOON, is_due).await.unwrap();
+        crate::access::start(&it.cluster).await;
+
+        let read = async |list: &str, name: &str| {
+            let items = admin
+                .all_pages::<Value>(&format!("{}/{list}", channel.path()))
+                .await;
+            items.map(|it| crate::changes::column(&it, name)).ok()
+        };
+        let cancelled = wait_until("the cancellations", SOON * 3, || async {
+            let left = json!([
+                read("scheduled", "username").await,
+                read("jobs", "state").await
+            ]);
+            (left == json!([[], ["cancelled"]]))
+                .then_some(())
+                .ok_or(left.to_string())
+        });
+        cancelled.await.unwrap();
+        assert_eq!(
+            read("messages", "username").await,
+            Some(json!(["ada", "cy"]))
+        );
+    });
+}
+
+#[test]
+fn a_stranger_who_leaves_writes_nothing_and_a_removal_wakes_no_idle_channel() {
+    run(120, async {
+        let it = sleepy_team(3).await;
+        let (ada, eve) = (it.user(1, "ada"), it.user(1, "eve"));
+        let later = json!({ "message": "later", "deliver_at": (now() + 3_600) * 1_000 });
+        assert_eq!(
+            send(&ada, "POST", &it.channel.messages(), later)
+                .await
+                .status,
+            202
+        );
+        let admins = it.admins();
+        asleep(&admins).await;
+        let counts = async || {
+            let mut steps = 0.0;
+            for api in &admins {
+                let name = r#"accord_controller_steps_total{controller="cancellations"}"#;
+                steps += api.metric(name).await.unwrap();
+            }
+            (steps, wakes_of(&admins).await)
+        };
+        let (before, member) = (counts().await, format!("{}/members/eve", it.server()));
+        for _ in 0..3 {
+            done(&eve, "DELETE", &member).await;
+        }
+        assert_eq!(counts().await, before);
+        done(&it.admin, "PUT", &member).await;
+        done(&eve, "DELETE", &member).await;
+        let after = counts().await;
+        assert!(
+            after.0 > before.0 && after.1 == before.1,
+            "{before:?} {after:?}"
+        );
     });
 }
 

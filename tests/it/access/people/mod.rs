@@ -6,6 +6,7 @@ mod external_ids;
 mod inbox;
 mod invites;
 mod members;
+mod model;
 mod reactions;
 mod search;
 mod sign_in;

@@ -72,10 +72,7 @@ fn a_search_covers_the_channels_that_admit_the_caller_from_any_node_and_wakes_no
         }
         it.admit_only(&["ada"]).await;
         done(&it.admin, "DELETE", &format!("{}/members/ada", it.server())).await;
-        assert_eq!(
-            ok(&ada, "GET", &format!("{search}?q=n"), Value::Null).await,
-            json!([])
-        );
+        assert_eq!(status(&ada, "GET", &format!("{search}?q=n")).await, 403);
     });
 }
 

@@ -1,5 +1,4 @@
-//! Cancels the unfinished jobs of a user or an agent, after a ban or the agent's deletion. A removal from a server
-//! also cancels the user's scheduled messages.
+//! Cancels the unfinished jobs of a user or an agent, after a ban or the agent's deletion.
 //!
 //! Each node checks its own replicas that have an agenda, and wakes only those with such a job. This is best effort, so
 //! the executor checks a job again when it is due.
@@ -14,7 +13,7 @@ use accord_machine::ToCommand as _;
 use accord_machine::View;
 use accord_machine::channel;
 use accord_machine::channel::Cancel;
-use accord_machine::channel::Unschedule;
+use accord_machine::channel::JobRow;
 use accord_machine::directory;
 use accord_machine::directory::WORK_LEVEL;
 use accord_machine::directory::rules::Scope;
@@ -32,6 +31,7 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::groups::group::Group;
+use crate::groups::group::outbox::CommandOutcome;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
 use crate::rpc::format::Empty;
@@ -41,8 +41,6 @@ const DEADLINE: Duration = Duration::from_secs(3);
 /// The number of index rows that are checked at a time, and of the channels that are woken at a time.
 const PAGE_ROWS: usize = 256;
 const WAKES_MAX: usize = 16;
-/// The number of scheduled messages that are in memory at a time.
-const PAGE_SCHEDULED: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Selection {
@@ -63,7 +61,7 @@ impl Request for CancelJobs {
 /// A position in the due-time index.
 type Cursor = Option<(u64, GroupId)>;
 /// A group, and the commands that cancel what is selected in it.
-type Found = (GroupId, Vec<EncodedCommand>);
+pub(super) type Found = (GroupId, Vec<EncodedCommand>);
 
 pub(crate) async fn everywhere(groups: &Arc<Groups>, selection: Selection) {
     let peers = groups.ctx.peers();
@@ -92,9 +90,7 @@ pub(crate) async fn serve(
         let (found, next) = page
             .unwrap_or(Err(ReadError::Stopping))
             .map_err(Rejection::of)?;
-        let cancelling =
-            stream::iter(found).for_each_concurrent(WAKES_MAX, |it| cancel(&groups, it));
-        cancelling.await;
+        commit_all(&groups, found).await;
         after = next;
         if after.is_none() {
             return Ok(());
@@ -133,7 +129,7 @@ fn find(
             continue;
         }
         // The other replicas stand in for one that cannot be read.
-        let read = |rows: &dyn View| selection.commands(rows).ok();
+        let read = |rows: &dyn View| of_jobs(rows, |job| Ok(selection.has(job))).ok();
         let commands = match groups.registry.look(id, Group::open_replica).flatten() {
             Some(replica) => read(&replica.rows),
             None => store
@@ -147,39 +143,44 @@ fn find(
 }
 
 impl Selection {
-    fn commands(&self, rows: &dyn View) -> Result<Vec<EncodedCommand>, MachineError> {
-        let mut commands = Vec::new();
-        let (mut after, mut has_more) = (None, self.of == JobsOf::User);
-        while has_more {
-            let page = channel::scheduled_after(rows, after, PAGE_SCHEDULED)?;
-            let own = page.iter().filter(|(_, row)| row.username == self.name);
-            commands.extend(own.map(|(id, _)| Unschedule { id: *id }.to_command()));
-            after = page.last().map(|(id, row)| (row.due_ms, *id));
-            has_more = after.is_some();
-        }
-        let jobs = channel::jobs(rows, 0, channel::JOBS_MAX)?;
-        let selected = jobs.iter().filter(|(_, row)| {
-            let is_asker = self.of != JobsOf::Agent && row.username == self.name;
-            let is_agent = self.of != JobsOf::User && row.agent == self.name;
-            row.is_live() && (is_asker || is_agent)
-        });
-        // The newest go first, because cancelling an older job would start the next one.
-        commands.extend(
-            selected
-                .rev()
-                .map(|(_, row)| Cancel { job: row.id }.to_command()),
-        );
-        Ok(commands)
+    fn has(&self, job: &JobRow) -> bool {
+        job.agent == self.name || self.of == JobsOf::AgentOrUser && job.username == self.name
     }
 }
 
-async fn cancel(groups: &Groups, (id, commands): Found) {
+/// Returns the commands that cancel the selected unfinished jobs.
+pub(super) fn of_jobs(
+    rows: &dyn View,
+    mut is_selected: impl FnMut(&JobRow) -> Result<bool, MachineError>,
+) -> Result<Vec<EncodedCommand>, MachineError> {
+    let mut commands = Vec::new();
+    // The newest go first, because cancelling an older job would start the next one.
+    for (_, job) in channel::jobs(rows, 0, channel::JOBS_MAX)?.iter().rev() {
+        if job.is_live() && is_selected(job)? {
+            commands.push(Cancel { job: job.id }.to_command());
+        }
+    }
+    Ok(commands)
+}
+
+/// Returns whether every command was applied.
+pub(super) async fn commit_all(groups: &Groups, found: Vec<Found>) -> bool {
+    let results = stream::iter(found).map(|it| commit(groups, it));
+    let results: Vec<_> = results.buffer_unordered(WAKES_MAX).collect().await;
+    !results.contains(&false)
+}
+
+async fn commit(groups: &Groups, (id, commands): Found) -> bool {
     let group = groups.get(id);
     group.load_record();
     group.touch();
-    if group.admit().is_ok() {
-        group.wake();
-        let submit = |command| group.lane().submit(command);
-        join_all(commands.into_iter().filter_map(submit)).await;
+    if group.admit().is_err() {
+        return false;
     }
+    group.wake();
+    let count = commands.len();
+    let submit = |command| group.lane().submit(command);
+    let outcomes = join_all(commands.into_iter().filter_map(submit)).await;
+    let is_applied = |outcome| matches!(outcome, Ok(CommandOutcome::Applied(_)));
+    outcomes.len() == count && outcomes.into_iter().all(is_applied)
 }

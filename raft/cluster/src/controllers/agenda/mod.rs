@@ -13,5 +13,6 @@
 
 pub(crate) mod cancel;
 pub(crate) mod process;
+pub(crate) mod removed;
 pub(crate) mod run;
 mod timetable;

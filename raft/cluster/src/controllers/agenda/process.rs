@@ -23,6 +23,8 @@ use accord_machine::channel::JobRow;
 use accord_machine::channel::ScheduledRow;
 use accord_machine::channel::Stage;
 use accord_machine::channel::Unschedule;
+use accord_machine::directory::PEOPLE_LEVEL;
+use accord_machine::directory::cancellations;
 use accord_machine::directory::rules;
 use accord_machine::directory::rules::Rule;
 use accord_machine::directory::rules::Scope;
@@ -235,10 +237,9 @@ async fn deliver(
             return Ok(delivered);
         }
         // The grant may be so new that this node has not applied it.
-        if due
-            .iter()
-            .any(|(_, row)| row.needs_grant && has_author_lost_access(groups, group, row))
-        {
+        let lacks_grant =
+            |row: &ScheduledRow| row.needs_grant && has_author_lost_access(groups, group, row);
+        if may_have_missed_removals(groups) || due.iter().any(|(_, row)| lacks_grant(row)) {
             groups.directory().is_caught_up().await?;
         }
         group.touch();
@@ -306,8 +307,17 @@ impl JobLimits {
     }
 }
 
-/// Whether a message's author is banned or blocked, or has lost the grant that the message needs. The channel's state machine
-/// knows only the channel's own bans, and none that admits an import.
+/// Whether a delivery waits for the directory. A channel that has just regained its majority would otherwise deliver the
+/// messages of a user who was removed meanwhile. A node in a minority cannot learn more, and goes by its own copy.
+fn may_have_missed_removals(groups: &Groups) -> bool {
+    let (ctx, directory) = (&groups.ctx, groups.directory().open_replica());
+    let is_up = |node| node == ctx.node() || ctx.is_up(node);
+    groups.witness.has_level(PEOPLE_LEVEL)
+        && directory.is_some_and(|it| it.consensus.membership().is_quorum(is_up))
+}
+
+/// Whether a message's author is banned, blocked or removed, or has lost the grant that the message needs. The channel's state
+/// machine knows only the channel's own bans, and none that admits an import.
 fn has_author_lost_access(groups: &Groups, group: &Group, row: &ScheduledRow) -> bool {
     let Some(channel) = group.record() else {
         return false;
@@ -332,6 +342,8 @@ fn has_author_lost_access(groups: &Groups, group: &Group, row: &ScheduledRow) ->
     found
         .iter()
         .any(|rule| rule.is_banned && (rule.scope == own || is_wider(rule.scope)))
+        || cancellations::includes(&rows, channel.server, &row.username, row.created_ms)
+            .unwrap_or(false)
         || row.needs_grant && !found.iter().any(allows_writing)
         || visibility == Visibility::Direct
             && groups.is_blocked_in(&row.username, (channel.server, channel.id)) == Ok(true)

@@ -16,8 +16,9 @@ use accord_machine::DIRECTORY;
 use accord_machine::MachineError;
 use accord_machine::directory;
 use accord_machine::directory::subscriptions;
-use accord_machine::directory::subscriptions::SubscriptionId;
+use accord_machine::directory::subscriptions::DeletedChannel;
 use accord_machine::directory::subscriptions::Version;
+use accord_machine::directory::undelivered::Window;
 use accord_storage::GroupId;
 use accord_storage::GroupSet;
 use accord_transport::NodeId;
@@ -76,9 +77,9 @@ pub(crate) struct Sweep {
     next_recheck: Option<Instant>,
     /// The groups of the last step, if it failed.
     unfinished: BTreeSet<GroupId>,
-    /// The state in which the deleted channels were listed, and the subscriptions that had any.
-    listed_at: Option<(bool, [u64; 3])>,
-    with_deleted: BTreeSet<SubscriptionId>,
+    /// The state in which the deleted channels were listed, and those that are queued.
+    listed_at: Option<(bool, [u64; 2])>,
+    deleted: Window,
 }
 
 /// The node has compared its groups below `next_group` with the subscriptions up to `revision`, and has marked those that
@@ -116,7 +117,7 @@ impl Sweep {
             next_recheck: None,
             unfinished: BTreeSet::new(),
             listed_at: None,
-            with_deleted: BTreeSet::new(),
+            deleted: Window::default(),
         }
     }
 
@@ -175,22 +176,31 @@ impl Sweep {
     /// The directory's leader delivers the deletions.
     async fn list_deleted(
         &mut self,
-        [revision, deletions, acknowledged, _]: Version,
+        [revision, _, undelivered, _]: Version,
     ) -> Result<(), ReadError> {
-        let backlog = &self.directory.groups.backlog;
+        let backlog = Arc::clone(&self.directory.groups.backlog);
         let is_leader = backlog.leads(DIRECTORY) && self.progress.is_some();
-        let state = (is_leader, [revision, deletions, acknowledged]);
-        if self.listed_at != Some(state) {
-            let replica = Arc::clone(&self.directory.replica);
-            let list = move || subscriptions::deleted_channels(&replica.rows, DELETED_MAX);
-            let mut deleted = Vec::new();
-            if is_leader {
-                let listed = accord_runtime::blocking(list).await;
-                deleted = (listed.map_err(|_| ReadError::Stopping)?).map_err(storage_error)?;
-            }
-            backlog.set_deleted(&deleted, &mut self.with_deleted);
-            self.listed_at = Some(state);
+        let state = (is_leader, [revision, undelivered]);
+        if self.listed_at == Some(state) {
+            return Ok(());
         }
+        let replica = Arc::clone(&self.directory.replica);
+        let mut window = std::mem::take(&mut self.deleted);
+        let update = accord_runtime::blocking(move || {
+            let mut queue = |it: &DeletedChannel, is_queued| backlog.set_deleted(it, is_queued);
+            if !is_leader {
+                window.clear(&mut queue);
+                return (Ok(()), window);
+            }
+            (
+                window.update(&replica.rows, DELETED_MAX, &mut queue),
+                window,
+            )
+        });
+        let result;
+        (result, self.deleted) = update.await.map_err(|_| ReadError::Stopping)?;
+        result.map_err(storage_error)?;
+        self.listed_at = Some(state);
         Ok(())
     }
 

@@ -178,11 +178,9 @@ impl Queue {
         }
     }
 
-    /// Forgets the deleted channels for which `is_kept` is false.
-    pub(super) fn retain_deleted(&mut self, is_kept: impl Fn(GroupId) -> bool) {
-        let deleted = self.entries.iter().filter(|(_, it)| it.is_deleted);
-        let gone = deleted.map(|(group, _)| *group).filter(|it| !is_kept(*it));
-        for group in gone.collect::<Vec<_>>() {
+    /// Forgets a deleted channel, even if it is leased.
+    pub(super) fn remove_deleted(&mut self, group: GroupId) {
+        if self.entries.get(&group).is_some_and(|it| it.is_deleted) {
             self.remove(group);
         }
     }
@@ -555,7 +553,7 @@ mod tests {
         queue.acknowledge(GroupId(1), 1, true);
         queue.dismiss(GroupId(1));
         assert!(lease(&mut queue, 2, now).unwrap().is_deleted);
-        queue.retain_deleted(|_| false);
+        queue.remove_deleted(GroupId(1));
         assert_eq!((queue.len(), queue.next_timer()), (0, None));
     }
 }

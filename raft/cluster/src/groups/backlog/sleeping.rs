@@ -1,6 +1,5 @@
 //! The backlog's side of a sweep: it hands out closed groups to examine, and takes the findings.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use accord_machine::directory::subscriptions::DeletedChannel;
@@ -109,33 +108,21 @@ impl Backlog {
         }
     }
 
-    /// Replaces the deleted channels in all queues. `before` lists the subscriptions that had any, and is updated.
-    pub(crate) fn set_deleted(
-        &self,
-        deleted: &[DeletedChannel],
-        before: &mut BTreeSet<SubscriptionId>,
-    ) {
-        let mut groups: BTreeMap<_, BTreeSet<_>> =
-            before.iter().map(|id| (*id, BTreeSet::new())).collect();
-        for channel in deleted {
-            let group = GroupId(channel.group);
-            groups
-                .entry(channel.subscription)
-                .or_default()
-                .insert(group);
-            let behind = Behind {
-                group,
-                server: channel.server,
-                since_ms: channel.deleted_ms,
-                kind: Kind::Deleted,
-            };
-            self.add(channel.subscription, behind);
-        }
-        for (id, kept) in &groups {
-            self.with_queue(&mut lock(&self.state), *id, |queue| {
-                queue.retain_deleted(|group| kept.contains(&group));
-            });
-        }
-        *before = deleted.iter().map(|it| it.subscription).collect();
+    /// Adds a deleted channel to its subscription's queue, or removes it.
+    pub(crate) fn set_deleted(&self, channel: &DeletedChannel, is_queued: bool) {
+        let behind = Behind {
+            group: GroupId(channel.group),
+            server: channel.server,
+            since_ms: channel.deleted_ms,
+            kind: Kind::Deleted,
+        };
+        self.with_queue(
+            &mut lock(&self.state),
+            channel.subscription,
+            |queue| match is_queued {
+                true => queue.add(behind),
+                false => queue.remove_deleted(behind.group),
+            },
+        );
     }
 }

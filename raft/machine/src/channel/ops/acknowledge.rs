@@ -1,17 +1,17 @@
 //! Advances the cursor of a durable subscription. That is no event, and takes no position.
 
-use bincode::{BorrowDecode, Encode};
+use bincode::{Decode, Encode};
 
 use super::{ChannelOp, State};
 use crate::channel::cursors::Cursor;
 use crate::directory::SUBSCRIPTIONS_LEVEL;
 use crate::directory::subscriptions::{AcknowledgeRejection, SubscriptionId};
-use crate::{ApplyResult, Operation, Pos};
+use crate::{ApplyResult, MachineError, Operation, Pos, View};
 
 /// The number of acknowledged leases that a cursor remembers, so that a repeat succeeds after its lease has ended.
 const LEASES_KEPT: usize = 16;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Acknowledge {
     pub slot: u8,
     pub subscription: SubscriptionId,
@@ -31,6 +31,20 @@ pub struct Acknowledged {
     pub subscription: SubscriptionId,
     pub lease: u32,
     pub pos: Pos,
+}
+
+impl Acknowledge {
+    /// Whether the cursor has reached this position. If the lease has ended, it must also have been acknowledged.
+    ///
+    /// # Errors
+    /// If the rows cannot be read.
+    pub fn is_stored(&self, view: &dyn View) -> Result<bool, MachineError> {
+        Ok(Cursor::of(view, self.slot)?.is_some_and(|cursor| {
+            (cursor.subscription, cursor.era) == (self.subscription, self.era)
+                && self.pos <= cursor.pos
+                && (!self.is_expired || cursor.leases.contains(&self.lease))
+        }))
+    }
 }
 
 impl Operation for Acknowledge {

@@ -98,8 +98,7 @@ impl DirectoryOp for CreateServerWith<'_> {
     }
 }
 
-/// A [`CreateWithMembers`] that checks its members. If a direct conversation exists, it readmits the former users who
-/// have returned to the server.
+/// A [`CreateWithMembers`] that checks its members. If a direct conversation exists, it may readmit former users.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct CreateAdmitting<'a> {
     /// Boxed, to keep the commands small.
@@ -131,10 +130,12 @@ impl DirectoryOp for CreateAdmitting<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let (creation, server) = (&self.creation, self.creation.channel.server);
         if let Some(existing) = creation.channel.existing(state.rows)? {
-            if creation.visibility == Visibility::Direct {
-                self.readmit(state, (server, existing.id))?;
-            }
-            return Ok(Ok(existing));
+            return Ok(match (&self.admission, creation.visibility) {
+                (Some(admission), Visibility::Direct) => self
+                    .reopen(state, admission, (server, existing.id))?
+                    .map(|()| existing),
+                _ => Ok(existing),
+            });
         }
         if let Some(admission) = &self.admission {
             for (user, _) in &creation.members {
@@ -150,39 +151,67 @@ impl DirectoryOp for CreateAdmitting<'_> {
         external_ids::set(state.rows, channel.object(), self.external_id);
         for user in &self.former_users {
             let end = |it: Relation| it.ended(creation.visibility);
-            members::update(state.rows, user, (server, channel.id), end)?
-                .map_err(|_| MachineError::Row("relation"))?;
+            rewrite(state, user, (server, channel.id), end)?;
         }
         Ok(Ok(channel))
     }
 }
 
 impl CreateAdmitting<'_> {
-    fn readmit(&self, state: &mut State<'_, '_>, direct: ChannelIds) -> Result<(), MachineError> {
-        let Some(admission) = &self.admission else {
-            return Ok(());
-        };
-        // The others may have written to each other since, so only they can readmit a user to a group.
-        if let Some(sponsor) = admission
-            .sponsor
-            .filter(|_| self.creation.members.len() > 2)
-            && members::relation(state.rows, sponsor, direct)?.is_some_and(|it| it.is_former())
-        {
-            return Ok(());
-        }
+    /// Opens an existing direct conversation. Its history may have grown since a user's removal, so that user only asks to
+    /// return. A user who has stayed readmits those who have asked or are members of the server. If nobody has stayed, all
+    /// return once all have asked.
+    fn reopen(
+        &self,
+        state: &mut State<'_, '_>,
+        admission: &Admission<'_>,
+        direct: ChannelIds,
+    ) -> Result<Result<(), AdmissionRejection>, MachineError> {
+        let mut former = Vec::new();
         for &(user, _) in &self.creation.members {
             let relation = members::relation(state.rows, user, direct)?;
-            if relation.is_some_and(|it| it.is_former())
-                && (admission.sponsor == Some(user)
-                    || server_members::is_member(state.rows, user, direct.0)?)
-                && admission.check(state.rows, direct.0, user)?.is_ok()
-            {
-                members::update(state.rows, user, direct, Relation::readmitted)?
-                    .map_err(|_| MachineError::Row("relation"))?;
+            former.extend(relation.filter(Relation::is_former).map(|it| (user, it)));
+        }
+        let mut asker = former
+            .iter_mut()
+            .find(|(user, _)| admission.sponsor == Some(user));
+        if let Some((user, relation)) = &mut asker {
+            let mut is_blocked = relation.is_banned;
+            for (other, _) in &self.creation.members {
+                is_blocked |= blocks::exists(state.rows, other, user)?;
+            }
+            if is_blocked {
+                return Ok(Err(AdmissionRejection::Blocked));
+            }
+            if let Err(rejection) = admission.check(state.rows, direct.0, user)? {
+                return Ok(Err(rejection));
+            }
+            *relation = relation.returning();
+            rewrite(state, user, direct, Relation::returning)?;
+            let returning = former.iter().filter(|(_, it)| it.is_returning());
+            if returning.count() < self.creation.members.len() {
+                return Ok(Ok(()));
             }
         }
-        Ok(())
+        for (user, relation) in former {
+            if (relation.is_returning() || server_members::is_member(state.rows, user, direct.0)?)
+                && admission.check(state.rows, direct.0, user)?.is_ok()
+            {
+                rewrite(state, user, direct, Relation::readmitted)?;
+            }
+        }
+        Ok(Ok(()))
     }
+}
+
+/// Changes the relation of one of a direct conversation's users. It exists, so no limit applies.
+fn rewrite(
+    state: &mut State<'_, '_>,
+    user: &str,
+    direct: ChannelIds,
+    change: impl FnOnce(Relation) -> Relation,
+) -> Result<(), MachineError> {
+    members::update(state.rows, user, direct, change)?.map_err(|_| MachineError::Row("relation"))
 }
 
 /// A [`ChangeMember`] that checks a user who has neither a grant nor a membership in the channel yet.

@@ -88,6 +88,7 @@ commands! {
         AdmitMember(AdmitMember<'a>),
         UpdateWithMembersOnly(UpdateWithMembersOnly<'a>),
         SetPreferences(SetPreferences<'a>),
+        FinishCancellations(FinishCancellations),
     }
 }
 

@@ -3,6 +3,7 @@
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{DirectoryOp, State};
+use crate::directory::cancellations::{self, Unfinished};
 use crate::directory::invites::{self, AcceptRejection, CodeHash, INVITES_MAX, Invite};
 use crate::directory::{PEOPLE_LEVEL, USERNAME_BYTES_MAX, has_server, server_members};
 use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
@@ -51,8 +52,7 @@ pub struct RemoveFromServer<'a> {
 
 impl Operation for RemoveFromServer<'_> {
     const LEVEL: u32 = PEOPLE_LEVEL;
-    /// Whether the user had a grant or a relation in the server.
-    type Output = bool;
+    type Output = ();
     type Rejection = NoRejection;
 
     fn frees_space(&self) -> bool {
@@ -66,7 +66,7 @@ impl DirectoryOp for RemoveFromServer<'_> {
     }
 
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        server_members::remove(state.rows, self.user, self.server).map(Ok)
+        server_members::remove(state.rows, self.user, self.server, state.head.clock_ms).map(Ok)
     }
 }
 
@@ -87,6 +87,26 @@ impl Operation for ContinueRemoval {
 impl DirectoryOp for ContinueRemoval {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         server_members::continue_removal(state.rows).map(Ok)
+    }
+}
+
+/// Records that every channel of a server has cancelled the scheduled messages and jobs of its removed users.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct FinishCancellations(pub Unfinished);
+
+impl Operation for FinishCancellations {
+    const LEVEL: u32 = PEOPLE_LEVEL;
+    type Output = ();
+    type Rejection = NoRejection;
+
+    fn frees_space(&self) -> bool {
+        true
+    }
+}
+
+impl DirectoryOp for FinishCancellations {
+    fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
+        cancellations::finish(state.rows, self.0).map(Ok)
     }
 }
 

@@ -192,43 +192,100 @@ fn only_members_who_have_not_blocked_the_sponsor_are_added() {
     );
 }
 
-#[test]
-fn a_former_user_cannot_readmit_themselves_to_a_group_conversation() {
+/// Applies each step, and checks the users who are in the conversation afterwards.
+#[track_caller]
+fn check_conversation(users: &[&str], steps: &[(&[Command<'_>], &[&str])]) {
     let mut directory = team(false);
-    let [by_ada, by_cy] =
-        [["ada", "bo", "cy"], ["cy", "ada", "bo"]].map(|it| create(0, Visibility::Direct, &it));
-    let is_former = |directory: &Directory| {
-        let relation = members::relation(directory.rows(), "cy", ids(0)).unwrap();
-        relation.unwrap().is_former()
-    };
-    directory.ask(&[ADD, by_ada.clone(), REMOVE, ADD, by_cy]);
-    assert!(is_former(&directory));
-    directory.ask(&[by_ada]);
-    assert!(!is_former(&directory));
+    directory.ask(&[ADD, create(0, Visibility::Direct, users)]);
+    for (commands, expected) in steps {
+        directory.ask(commands);
+        let inside = users
+            .iter()
+            .filter(|it| rights(&directory, it, 0) == READ | WRITE);
+        assert_eq!(&Vec::from_iter(inside.copied()), expected, "{commands:?}");
+        let scope = Scope::Channel(SERVER, ids(0).1);
+        let listed = rules::listed(directory.rows(), List::Members, scope, "", 9);
+        assert_eq!(listed.unwrap().len(), users.len());
+    }
 }
 
 #[test]
-fn a_former_user_returns_to_a_conversation_only_by_opening_it_or_as_a_member() {
-    let mut directory = team(false);
-    let [by_ada, by_cy] =
-        [["ada", "cy"], ["cy", "ada"]].map(|it| create(0, Visibility::Direct, &it));
-    directory.ask(&[ADD, by_ada.clone()]);
-    for (commands, expected) in [
-        (
-            vec![REMOVE, by_ada.clone(), change(0, Change::Join { head: 0 })],
-            0,
-        ),
-        (vec![ADD], 0),
-        (vec![by_ada], READ | WRITE),
-        (vec![REMOVE], 0),
-        (vec![by_cy], READ | WRITE),
-    ] {
-        directory.ask(&commands);
-        assert_eq!(rights(&directory, "cy", 0), expected, "{commands:?}");
-        let scope = Scope::Channel(SERVER, ids(0).1);
-        let users = rules::listed(directory.rows(), List::Members, scope, "", 9);
-        assert_eq!(users.unwrap().len(), 2);
+fn only_a_user_who_has_stayed_readmits_a_former_one() {
+    for users in [&["ada", "cy"][..], &["ada", "bo", "cy"]] {
+        let reversed: Vec<_> = users.iter().rev().copied().collect();
+        let by_ada = || create(0, Visibility::Direct, users);
+        let by_cy = || create(0, Visibility::Direct, &reversed);
+        let (join, others) = (
+            change(0, Change::Join { head: 0 }),
+            &users[..users.len() - 1],
+        );
+        check_conversation(
+            users,
+            &[
+                (&[REMOVE, by_ada(), join], others),
+                (&[ADD], others),
+                (&[by_ada()], users),
+                (&[REMOVE, ADD, by_cy(), by_cy()], others),
+                // A further removal withdraws the request to return.
+                (&[REMOVE, by_ada()], others),
+                (&[by_cy(), by_ada()], users),
+            ],
+        );
     }
+}
+
+#[test]
+fn if_nobody_has_stayed_all_return_once_all_have_asked() {
+    let open = |users| create(0, Visibility::Direct, users);
+    let (server, user) = (SERVER, "ada");
+    let remove_ada = Command::RemoveFromServer(RemoveFromServer { server, user });
+    let add_ada = Command::AddToServer(AddToServer { server, user });
+    check_conversation(
+        &["ada", "cy"],
+        &[
+            (
+                &[REMOVE, remove_ada, ADD, add_ada, open(&["cy", "ada"])],
+                &[],
+            ),
+            (&[open(&["ada", "cy"])], &["ada", "cy"]),
+        ],
+    );
+    check_conversation(&["cy"], &[(&[REMOVE], &[]), (&[open(&["cy"])], &["cy"])]);
+}
+
+#[test]
+fn a_cancellation_lasts_until_a_pass_that_began_after_its_removal() {
+    let mut directory = team(false);
+    let finish = |directory: &Directory| {
+        let servers = cancellations::servers(directory.rows(), None, 9).unwrap();
+        Vec::from_iter(
+            servers
+                .into_iter()
+                .map(|it| Command::FinishCancellations(FinishCancellations(it))),
+        )
+    };
+    // The directory's clock is at 5.
+    let included = |directory: &Directory| {
+        [("cy", 0), ("cy", 20_005), ("cy", 20_006), ("ada", 0)].map(|(user, at_ms)| {
+            cancellations::includes(directory.rows(), SERVER, user, at_ms).unwrap()
+        })
+    };
+    directory.ask(&[REMOVE, ADD]);
+    let outdated = finish(&directory);
+    let rows = &directory.rows().state;
+    assert_eq!(
+        rows[&[&[0x46, 1][..], &SERVER].concat()],
+        [&[1][..], &SERVER, &[1]].concat()
+    );
+    assert_eq!(rows[&[&[0x47, 1][..], &SERVER, b"cy"].concat()], [1, 1, 5]);
+    directory.ask(&[REMOVE]);
+    directory.ask(&outdated);
+    assert_eq!(included(&directory), [true, true, false, false]);
+    directory.ask(&finish(&directory));
+    assert_eq!(
+        (included(&directory), finish(&directory)),
+        ([false; 4], Vec::new())
+    );
 }
 
 #[test]

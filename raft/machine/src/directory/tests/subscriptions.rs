@@ -1,7 +1,10 @@
 //! Subscriptions, and the deletions that they report.
 
+use std::collections::BTreeSet;
+
 use super::*;
-use crate::directory::subscriptions::{self, EventTypes, Selection};
+use crate::directory::subscriptions::{self, DeletedChannel, EventTypes, Selection};
+use crate::directory::undelivered::Window;
 
 fn subscribe(server: Option<u8>, name: &str, id: u8) -> Command<'_> {
     Command::Subscribe(Subscribe {
@@ -28,9 +31,10 @@ fn delete(object: Object) -> Command<'static> {
 
 /// Returns the subscription and the channel of each deletion that is not reported.
 fn unreported(directory: &Directory, limit: usize) -> Vec<(u8, u8)> {
-    let found = subscriptions::deleted_channels(directory.rows(), limit).unwrap();
-    let ids = found.iter().map(|it| (it.subscription[0], it.channel[0]));
-    ids.collect()
+    let mut found = Vec::new();
+    let mut add = |it: &DeletedChannel, _| found.push((it.subscription[0], it.channel[0]));
+    (Window::default().update(directory.rows(), limit, &mut add)).unwrap();
+    found
 }
 
 #[test]
@@ -104,4 +108,45 @@ fn a_deletion_waits_for_each_subscription_and_ends_with_it() {
     directory.ask(&[unsubscribe("a")]);
     assert_eq!(unreported(&directory, 9), []);
     assert_eq!(subscriptions::all(directory.rows()).unwrap(), []);
+}
+
+#[test]
+fn a_window_reads_each_deletion_a_few_times_and_misses_none() {
+    const CHANNELS: u8 = 60;
+    const LIMIT: usize = 16;
+    let mut directory = Directory::with_nodes(1, &[1]);
+    directory.ask(&[create_server(1, "one"), subscribe(None, "a", 7)]);
+    let (mut window, mut queued, mut reads) = (Window::default(), BTreeSet::new(), 0);
+    let mut apply = |commands: &[Command<'_>]| {
+        directory.ask(commands);
+        let mut listener = |it: &DeletedChannel, is_queued| {
+            reads += usize::from(is_queued);
+            match is_queued {
+                true => queued.insert(it.group),
+                false => queued.remove(&it.group),
+            };
+        };
+        window
+            .update(directory.rows(), LIMIT, &mut listener)
+            .unwrap();
+        assert!(queued.len() <= LIMIT);
+        queued.last().copied()
+    };
+    let mut next = None;
+    for id in 2..2 + CHANNELS {
+        next = apply(&[
+            create_channel(id, 1, "some"),
+            delete(Object::Channel([1; 16], [id; 16])),
+        ]);
+    }
+    for _ in 0..CHANNELS {
+        next = apply(&[Command::AcknowledgeDeletion(AcknowledgeDeletion {
+            server: None,
+            subscription: [7; 16],
+            group: next.unwrap(),
+            is_expired: false,
+        })]);
+    }
+    assert_eq!((next, unreported(&directory, 9)), (None, Vec::new()));
+    assert!(reads <= 2 * usize::from(CHANNELS), "{reads}");
 }
