@@ -669,7 +669,7 @@ impl World {
             return Some(format!("node {id} does not run"));
         }
         for (group, length) in checker.lengths() {
-            // The channels with a quota have no sockets. A replica of theirs may lag until the next request.
+            // The channels of the other servers have no sockets. A replica of theirs may lag until the next request.
             if self.common.shape.has_features && group != 0 && !self.common.has_channel(group) {
                 continue;
             }

@@ -26,6 +26,8 @@ use super::history::Contents;
 use super::history::Outcome;
 use super::history::UserList;
 use super::members;
+use super::overviews;
+use super::people;
 use super::quota;
 use super::state;
 use crate::clients::pause;
@@ -47,6 +49,8 @@ async fn attempt(common: &Common, node: &Node, source: &str) -> Option<Contents>
     let span = common.features.history.borrow_mut().begin();
     let caught_up = node.catch_up_directory(Consistency::Linearizable);
     caught_up.await.ok()?;
+    let people = people::read(node).await?;
+    let team = overviews::read(node).await?;
     let (mut targets, mut member_lists) = (Vec::new(), Vec::new());
     for channel in 0..CHANNELS {
         // A restore places the channel on other nodes.
@@ -74,6 +78,8 @@ async fn attempt(common: &Common, node: &Node, source: &str) -> Option<Contents>
         member_lists,
         ban_probes,
         quota,
+        people,
+        team,
     })
 }
 

@@ -11,12 +11,14 @@ use super::channels::VISIBILITIES;
 use super::history::Action;
 use super::history::History;
 use super::history::Outcome;
+use super::history::PersonAction;
 use super::history::QuotaAction;
 use super::history::Step;
+use super::history::TeamAction;
 
 type Counter = fn(&History) -> usize;
 
-const COUNTERS: [(&str, Counter); 28] = [
+const COUNTERS: [(&str, Counter); 37] = [
     ("conditional transactions", |history| {
         let all = history.transactions.iter();
         all.filter(|it| it.outcome.is_acknowledged() && !it.transaction.conditions.is_empty())
@@ -97,6 +99,43 @@ const COUNTERS: [(&str, Counter); 28] = [
         all.filter(|it| it.outcome.is_acknowledged() && matches!(it.action, QuotaAction::Delete(_)))
             .count()
     }),
+    ("removals from a server", |history| {
+        let all = history.person_changes.iter();
+        all.filter(|it| it.outcome.is_acknowledged() && it.request == PersonAction::Remove)
+            .count()
+    }),
+    ("reads of a returned member", |history| {
+        let all = history.standings.iter();
+        all.filter(|(_, it)| it.is_member && it.is_in.contains(&false))
+            .count()
+    }),
+    ("blocks", |history| {
+        let all = history.person_changes.iter();
+        all.filter(|it| {
+            it.outcome.is_acknowledged() && matches!(it.request, PersonAction::Block(_))
+        })
+        .count()
+    }),
+    ("used-up invitations", |history| {
+        let all = history.acceptances.iter();
+        all.filter(|it| matches!(it.outcome, Outcome::Rejected(_)))
+            .count()
+    }),
+    ("renames beside an external id", |history| history.renames),
+    ("scheduled messages beside removals", |history| {
+        team_writes(history, |action| action == TeamAction::Schedule)
+    }),
+    ("deletions beside searches", |history| {
+        team_writes(history, |action| matches!(action, TeamAction::Delete(_)))
+    }),
+    ("searches with a match", |history| {
+        let all = history.overviews.iter();
+        all.filter(|(_, it)| !it.found.is_empty()).count()
+    }),
+    ("previews with a mention", |history| {
+        let all = history.overviews.iter().flat_map(|(_, it)| &it.previews);
+        all.filter(|it| it.mentions > 0).count()
+    }),
     ("completed streams of workers", |history| {
         steps(history, |it| {
             it.action == Action::Complete(None) && it.outcome.is_acknowledged()
@@ -172,6 +211,12 @@ impl fmt::Display for Coverage {
 fn member_changes(history: &History, is_counted: fn(Change, Visibility) -> bool) -> usize {
     let all = history.member_changes.iter();
     all.filter(|it| it.outcome.is_acknowledged() && is_counted(it.change, VISIBILITIES[it.channel]))
+        .count()
+}
+
+fn team_writes(history: &History, is_counted: fn(TeamAction) -> bool) -> usize {
+    let all = history.team_writes.iter();
+    all.filter(|it| it.outcome.is_acknowledged() && is_counted(it.request.action))
         .count()
 }
 

@@ -24,11 +24,17 @@ use super::history::ChannelCopy;
 use super::history::Contents;
 use super::history::History;
 use super::history::Outcome;
+use super::history::PersonAction;
 use super::history::QuotaAction;
 use super::history::QuotaWrite;
+use super::history::Recorded;
+use super::history::Standing;
 use super::history::Step;
 use super::history::Stream;
+use super::history::TeamAction;
+use super::history::TeamWrite;
 use super::history::TransactionRequest;
+use super::people;
 use super::subscriptions;
 use super::workers::AGENT;
 use crate::membership::calm_shape;
@@ -181,6 +187,110 @@ const QUOTAS: &[Falsification] = &[
     }),
 ];
 
+const PEOPLE: &[Falsification] = &[
+    ("for the visitor, no order", |history| {
+        revive(history, &[PersonAction::Remove], 0);
+    }),
+    ("for the visitor, no order", |history| {
+        revive(
+            history,
+            &[
+                PersonAction::Remove,
+                PersonAction::Add,
+                PersonAction::AskToReturn,
+            ],
+            1,
+        );
+    }),
+    ("for the visitor, no order", |history| {
+        history.final_reads[0].people.standing.blocks_host ^= true;
+    }),
+    ("uses of invitation", |history| {
+        history.final_reads[0].people.invites[0].uses += 1;
+    }),
+    ("has admitted 3 guests", |history| {
+        let mut extra = history.acceptances[0].clone();
+        (extra.request.guest, extra.outcome) = ("extra".to_owned(), Outcome::Unknown);
+        history.acceptances.push(extra);
+        let found = &mut history.final_reads[0].people;
+        found.members.push("extra".to_owned());
+        found.invites[0].uses += 1;
+    }),
+    ("has lost the guest", |history| {
+        let found = &mut newest_restore(history).people;
+        (found.members, found.invites) = Default::default();
+    }),
+    ("has the refused guest", |history| {
+        history.final_reads[0]
+            .people
+            .members
+            .push("extra".to_owned());
+    }),
+    ("for the external id", |history| {
+        let servers = &mut history.final_reads[0].people.servers;
+        servers.push((servers[0].0.clone(), [0; 16]));
+    }),
+    ("for the external id", |history| {
+        newest_restore(history).people.servers.clear();
+    }),
+    ("has lost the scheduled", |history| {
+        team_write(history, |it| it == TeamAction::Schedule)
+            .request
+            .author = people::HOST;
+        newest_restore(history).team.scheduled.clear();
+    }),
+    ("has not cancelled", |history| {
+        let write = team_write(history, |it| it == TeamAction::Schedule);
+        (write.request.author, write.span.ended) = (people::VISITOR, Some(0));
+        let id = write.request.id;
+        history.final_reads[0].team.scheduled.push(id);
+    }),
+];
+
+const OVERVIEWS: &[Falsification] = &[
+    ("a client's search misses", |history| {
+        let all = history.overviews.iter_mut();
+        all.for_each(|(_, it)| it.found.clear());
+        history
+            .team_writes
+            .retain(|it| !matches!(it.request.action, TeamAction::Delete(_)));
+    }),
+    ("a client's preview is older than", |history| {
+        let all = history
+            .overviews
+            .iter_mut()
+            .flat_map(|(_, it)| &mut it.previews);
+        all.for_each(|it| it.last = None);
+    }),
+    ("search shows the text of", |history| {
+        let deleted = deleted_message(history);
+        newest_restore(history).team.overview.found.push(deleted);
+    }),
+    ("preview shows the text of", |history| {
+        let (channel, message) = deleted_message(history);
+        history
+            .team_writes
+            .retain(|it| it.request.action != TeamAction::Post);
+        let last = &mut history.final_reads[0].team.overview.previews[channel].last;
+        last.as_mut().expect(EXERCISED).message = message;
+    }),
+    ("is not its last message", |history| {
+        history.final_reads[0]
+            .team
+            .messages
+            .iter_mut()
+            .for_each(|it| drop(it.pop_last()));
+    }),
+    ("mentions of", |history| {
+        newest_restore(history).team.overview.previews[0].mentions += 1;
+    }),
+    ("but reads have", |history| {
+        let mut phantom = deleted_message(history);
+        phantom.1.seq = u64::MAX;
+        history.final_reads[0].team.overview.found.push(phantom);
+    }),
+];
+
 const MESSAGES: &[Falsification] = &[
     ("lacks the acknowledged message", |history| {
         restored_channel(history).head = 0;
@@ -267,7 +377,9 @@ const MIRRORS: &[Falsification] = &[
 fn every_falsified_history_is_caught() -> Result<(), String> {
     let history = history_without_faults(0)?;
     check::all(&history)?;
-    let all = [STATE, MEMBERS, STREAMS, WORKERS, QUOTAS, MESSAGES, MIRRORS];
+    let all = [
+        STATE, MEMBERS, STREAMS, WORKERS, QUOTAS, PEOPLE, OVERVIEWS, MESSAGES, MIRRORS,
+    ];
     for (expected, falsify) in all.concat() {
         let mut falsified = history.clone();
         falsify(&mut falsified);
@@ -419,6 +531,50 @@ fn refuse_repeat(history: &mut History, is_wanted: fn(&QuotaAction) -> bool) {
         outcome: FULL,
         ..original
     });
+}
+
+/// Adds these changes at the end, and then a read in which the visitor still has a channel.
+fn revive(history: &mut History, actions: &[PersonAction], channel: usize) {
+    for &request in actions {
+        let (span, outcome) = (history.begin(), Outcome::Acknowledged(()));
+        let span = history.end(span);
+        history.person_changes.push(Recorded {
+            request,
+            span,
+            outcome,
+        });
+    }
+    let standing = Standing {
+        is_member: actions.contains(&PersonAction::Add),
+        is_in: [0, 1].map(|it| it == channel),
+        ..history.final_reads[0].people.standing
+    };
+    let span = history.begin();
+    let span = history.end(span);
+    history.standings.push((span, standing));
+}
+
+fn team_write(
+    history: &mut History,
+    is_wanted: fn(TeamAction) -> bool,
+) -> &mut Recorded<TeamWrite, u64, ()> {
+    let mut writes = history.team_writes.iter_mut();
+    writes
+        .find(|it| it.outcome.is_acknowledged() && is_wanted(it.request.action))
+        .expect(EXERCISED)
+}
+
+/// Returns a deleted message with a text, and its channel.
+fn deleted_message(history: &mut History) -> (usize, Message) {
+    let deletion = team_write(history, |it| matches!(it, TeamAction::Delete(_)));
+    let (channel, Outcome::Acknowledged(seq)) =
+        (deletion.request.channel, deletion.outcome.clone())
+    else {
+        unreachable!("the deletion was acknowledged");
+    };
+    let mut message = history.final_reads[0].team.messages[channel][&seq].clone();
+    message.body = "deleted".into();
+    (channel, message)
 }
 
 fn newest_restore(history: &mut History) -> &mut Contents {

@@ -7,10 +7,12 @@ use accord_raft::Consistency;
 use accord_raft::Draft;
 use accord_raft::ExecuteError;
 use accord_raft::NodeId;
+use accord_raft::Preview;
 use accord_raft::QuotaExceeded;
 use accord_raft::ServerUsage;
 use accord_raft::WriteError;
 use accord_raft::machine::Message;
+use accord_raft::machine::NoRejection;
 use accord_raft::machine::Pos;
 use accord_raft::machine::Text;
 use accord_raft::machine::channel::ActRejection;
@@ -20,6 +22,7 @@ use accord_raft::machine::channel::TransactRejection;
 use accord_raft::machine::channel::Transacted;
 use accord_raft::machine::channel::Transaction;
 use accord_raft::machine::directory::RuleRejection;
+use accord_raft::machine::directory::invites::Invite;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::machine::directory::members::Relation;
 use accord_raft::machine::directory::quotas::Quota;
@@ -44,6 +47,15 @@ pub(super) struct History {
     pub streams: Vec<Stream>,
     pub quota_writes: Vec<QuotaWrite>,
     pub quota_probes: Vec<QuotaProbe>,
+    pub person_changes: Vec<Recorded<PersonAction, (), Refusal>>,
+    pub standings: Vec<(Span, Standing)>,
+    pub acceptances: Vec<Recorded<Acceptance, (), Refusal>>,
+    /// Creations of servers by their external ids.
+    pub creations: Vec<Recorded<&'static str, [u8; 16], NoRejection>>,
+    pub renames: usize,
+    /// An acknowledgement has the `seq` of the posted or deleted message.
+    pub team_writes: Vec<Recorded<TeamWrite, u64, ()>>,
+    pub overviews: Vec<(Span, Overview)>,
     pub commands: Vec<Command>,
     pub leases: Vec<Lease>,
     /// Each request to cancel a job, and again with an end if it was acknowledged.
@@ -78,6 +90,13 @@ pub(super) enum Outcome<T, R> {
     Refused,
     Rejected(R),
     Acknowledged(T),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Recorded<Q, T, R> {
+    pub request: Q,
+    pub span: Span,
+    pub outcome: Outcome<T, R>,
 }
 
 #[derive(Clone, Debug)]
@@ -185,6 +204,69 @@ pub(super) struct QuotaProbe {
     pub outcome: Outcome<u64, QuotaExceeded>,
 }
 
+/// A change to the visitor's [`Standing`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PersonAction {
+    Add,
+    Remove,
+    /// The host adds the visitor to the private channel.
+    Admit,
+    /// The host opens the direct conversation.
+    Reopen,
+    /// The visitor opens it.
+    AskToReturn,
+    Block(bool),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    NotAMember,
+    Blocked,
+    UsedUp,
+}
+
+/// The visitor's access to the server for members only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Standing {
+    pub is_member: bool,
+    /// Whether the visitor has a relation to each of its channels.
+    pub is_in: [bool; 2],
+    pub blocks_host: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Acceptance {
+    pub guest: String,
+    /// Counts the invitations.
+    pub invite: u32,
+}
+
+/// A write in a channel of the server for members only.
+#[derive(Clone, Debug)]
+pub(super) struct TeamWrite {
+    pub channel: usize,
+    pub author: &'static str,
+    pub action: TeamAction,
+    /// The id of a new message, and whether a search must find it.
+    pub id: Uuid,
+    pub is_match: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TeamAction {
+    Post,
+    Delete(u64),
+    Schedule,
+}
+
+/// All pages of a search of that server, and the previews of its channels.
+#[derive(Clone, Debug)]
+pub(super) struct Overview {
+    /// Each match with its channel.
+    pub found: Vec<(usize, Message)>,
+    pub previews: Vec<Preview>,
+}
+
 /// An acknowledged command for the workers' agent.
 #[derive(Clone, Debug)]
 pub(super) struct Command {
@@ -261,6 +343,25 @@ pub(super) struct Contents {
     pub member_lists: Vec<Vec<String>>,
     pub ban_probes: Vec<BanProbe>,
     pub quota: QuotaContents,
+    pub people: PeopleContents,
+    pub team: TeamContents,
+}
+
+#[derive(Clone)]
+pub(super) struct PeopleContents {
+    pub standing: Standing,
+    pub members: Vec<String>,
+    pub invites: Vec<Invite>,
+    /// The servers that have an external id.
+    pub servers: Vec<(String, [u8; 16])>,
+}
+
+#[derive(Clone)]
+pub(super) struct TeamContents {
+    pub overview: Overview,
+    /// By channel and `seq`.
+    pub messages: Vec<BTreeMap<u64, Message>>,
+    pub scheduled: Vec<Uuid>,
 }
 
 #[derive(Clone)]
@@ -359,6 +460,16 @@ impl<T, R> Outcome<T, R> {
             Err(ExecuteError::Rejected(rejection)) => Outcome::Rejected(rejection),
             Err(ExecuteError::Write(WriteError::OutcomeUnknown)) => Outcome::Unknown,
             Err(ExecuteError::Write(_)) => Outcome::Refused,
+        }
+    }
+
+    /// Converts the output, and drops the reason of a rejection.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Outcome<U, ()> {
+        match self {
+            Outcome::Unknown => Outcome::Unknown,
+            Outcome::Refused => Outcome::Refused,
+            Outcome::Rejected(_) => Outcome::Rejected(()),
+            Outcome::Acknowledged(output) => Outcome::Acknowledged(convert(output)),
         }
     }
 

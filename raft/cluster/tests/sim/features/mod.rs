@@ -1,4 +1,5 @@
-//! Channel state, members, bans, socket appends, quotas, workers, subscriptions and backups, under random faults.
+//! Channel state, members, bans, socket appends, quotas, workers, subscriptions, server members, searches and backups,
+//! under random faults.
 //!
 //! The clients only record their requests and results in a [`History`]. At the end of a run, every node reads all
 //! data, some backups are restored into new clusters that do the same, and [`check`] judges the whole history.
@@ -12,6 +13,8 @@ mod falsified;
 mod history;
 mod members;
 mod mirror;
+mod overviews;
+mod people;
 mod quota;
 mod restore;
 mod state;
@@ -21,6 +24,7 @@ pub mod workers;
 
 use std::cell::Cell;
 use std::cell::RefCell;
+use std::fmt::Debug;
 use std::rc::Rc;
 
 use accord_raft::Node;
@@ -36,6 +40,8 @@ pub use channels::create_channels;
 pub use coverage::Coverage;
 use history::BanProbe;
 use history::History;
+use history::Outcome;
+use history::Recorded;
 
 /// The longest pause between two bursts of requests, unless the run's other clients are slower.
 const PAUSE_MS_MAX: u64 = 600;
@@ -78,6 +84,7 @@ enum Stage {
 pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
     tokio::task::spawn_local(send_bursts(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(quota::send_bursts(Rc::clone(common), node.clone()));
+    tokio::task::spawn_local(people::send_bursts(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(backups::run(Rc::clone(common), node.clone()));
     for _ in 0..workers::WORKERS_PER_NODE {
         tokio::task::spawn_local(workers::work(Rc::clone(common), node.clone()));
@@ -199,6 +206,32 @@ fn may_ban(common: &Common) -> bool {
     let history = common.features.history.borrow();
     common.features.stage.get() == Stage::Faults
         || !history.ban_probes.iter().any(|probe| probe.is_banned)
+}
+
+/// Adds a request to one of the history's lists, and then sends it.
+async fn record<Q: Debug, T: Clone + Debug, R: Clone + Debug>(
+    common: &Common,
+    list: fn(&mut History) -> &mut Vec<Recorded<Q, T, R>>,
+    request: Q,
+    sending: impl Future<Output = Outcome<T, R>>,
+) -> Outcome<T, R> {
+    let (index, span) = {
+        let history = &mut common.features.history.borrow_mut();
+        let (span, outcome) = (history.begin(), Outcome::Unknown);
+        list(history).push(Recorded {
+            request,
+            span,
+            outcome,
+        });
+        (list(history).len() - 1, span)
+    };
+    let outcome = sending.await;
+    let history = &mut common.features.history.borrow_mut();
+    let span = history.end_write(span, &outcome);
+    let recorded = &mut list(history)[index];
+    (recorded.span, recorded.outcome) = (span, outcome.clone());
+    note(common, format_args!("{recorded:?}"));
+    outcome
 }
 
 /// Adds an event to the trace, so that the test of determinism covers it.

@@ -2,19 +2,17 @@
 //!
 //! It follows that no acknowledged change is lost, a refused one has no effect, a member's read mark never goes
 //! back, each departure is logged once, and all nodes and restores agree.
-//!
-//! Changes have no positions, so the check searches for an order. At the end of each request, it keeps every state
-//! that some order of the requests so far can produce. A change with an unknown outcome may apply at any later time.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::collections::VecDeque;
 
 use accord_raft::Visibility;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::machine::directory::members::Relation;
 use accord_raft::machine::directory::rules;
 
+use super::order::Model;
+use super::order::Request;
+use super::order::linearize;
 use crate::features::channels::USERS;
 use crate::features::channels::VISIBILITIES;
 use crate::features::channels::first_members;
@@ -35,21 +33,12 @@ struct State {
 
 #[derive(Clone, Copy, Debug)]
 enum Action {
-    Change(Change),
+    Change(Change, Visibility),
     /// The user's list had this state, except that it may lack up to this many departures.
     Saw(State, usize),
     /// Whether the channel's list had the user.
     Listed(bool),
 }
-
-struct Request<'a> {
-    source: &'a str,
-    span: Span,
-    action: Action,
-}
-
-/// A possible state, and the unfinished requests that it already includes.
-type Candidate = (State, BTreeSet<usize>);
 
 pub(super) fn check(history: &History) -> Result<(), String> {
     let changed = history.member_changes.iter().map(|it| it.user.as_str());
@@ -61,14 +50,14 @@ pub(super) fn check(history: &History) -> Result<(), String> {
                 ..State::default()
             };
             let requests = requests(history, user, channel);
-            linearize(first.with_rights(visibility), visibility, &requests)
+            linearize(first.with_rights(visibility), &requests)
                 .map_err(|what| format!("for {user} in channel {channel}, {what}"))?;
         }
     }
     Ok(())
 }
 
-fn requests<'a>(history: &'a History, user: &str, channel: usize) -> Vec<Request<'a>> {
+fn requests<'a>(history: &'a History, user: &str, channel: usize) -> Vec<Request<'a, Action>> {
     let mut requests = Vec::new();
     let mut add = |source: &'a str, span, action| {
         requests.push(Request {
@@ -79,7 +68,11 @@ fn requests<'a>(history: &'a History, user: &str, channel: usize) -> Vec<Request
     };
     for it in &history.member_changes {
         if it.user == user && it.channel == channel && it.outcome.may_have_written() {
-            add("a client", it.span, Action::Change(it.change));
+            add(
+                "a client",
+                it.span,
+                Action::Change(it.change, VISIBILITIES[channel]),
+            );
         }
     }
     let saw = |it: &UserList| Action::Saw(State::of(it.channels[channel]), it.erased_departures);
@@ -103,67 +96,28 @@ fn requests<'a>(history: &'a History, user: &str, channel: usize) -> Vec<Request
     requests
 }
 
-fn linearize(first: State, visibility: Visibility, requests: &[Request<'_>]) -> Result<(), String> {
-    let ends = requests.iter().enumerate();
-    let ends = ends.filter_map(|(index, it)| Some((it.span.ended?, index)));
-    let mut unfinished: BTreeSet<usize> = (0..requests.len()).collect();
-    let mut candidates = vec![(first, BTreeSet::new())];
-    for (now, ending) in ends.collect::<BTreeSet<_>>() {
-        let running = unfinished.iter().copied();
-        let running: Vec<_> = running
-            .filter(|it| requests[*it].span.began < now)
-            .collect();
-        let next = finish(&candidates, ending, &running, requests, visibility);
-        if next.is_empty() {
-            let Request { source, action, .. } = &requests[ending];
-            let states: BTreeSet<State> = candidates.iter().map(|it| it.0).collect();
-            return Err(format!(
-                "no order of the changes explains {action:?} from {source}, after {states:?}"
-            ));
-        }
-        candidates = next;
-        unfinished.remove(&ending);
-    }
-    Ok(())
-}
+impl Model for State {
+    type Action = Action;
 
-/// Applies running requests to the candidates in every order, until they include the request `ending`.
-fn finish(
-    candidates: &[Candidate],
-    ending: usize,
-    running: &[usize],
-    requests: &[Request<'_>],
-    visibility: Visibility,
-) -> Vec<Candidate> {
-    // A candidate adds nothing if another has its state, and differs only by using fewer unknown changes.
-    let covers = |other: &BTreeSet<usize>, own: &BTreeSet<usize>| {
-        let mut extra = own.difference(other);
-        other.is_subset(own) && extra.all(|it| requests[*it].span.ended.is_none())
-    };
-    let mut visited = BTreeMap::<State, Vec<BTreeSet<usize>>>::new();
-    let mut queue = VecDeque::from(candidates.to_vec());
-    let mut finished = Vec::new();
-    while let Some((state, mut included)) = queue.pop_front() {
-        let others = visited.entry(state).or_default();
-        if others.iter().any(|other| covers(other, &included)) {
-            continue;
-        }
-        others.push(included.clone());
-        // A read changes nothing, so including it as early as possible loses no order.
-        let fits = |it: &&usize| state.fits(requests[**it].action);
-        included.extend(running.iter().filter(fits));
-        if included.remove(&ending) {
-            finished.push((state, included));
-            continue;
-        }
-        for index in running.iter().filter(|it| !included.contains(it)) {
-            if let Action::Change(change) = requests[*index].action {
-                let included = included.iter().chain([index]).copied().collect();
-                queue.push_back((state.changed(change, visibility), included));
+    fn fits(self, action: Action) -> bool {
+        match action {
+            Action::Change(..) => false,
+            Action::Saw(seen, erased) => {
+                let departures = self
+                    .departures
+                    .clamp(seen.departures, seen.departures + erased);
+                self == State { departures, ..seen }
             }
+            Action::Listed(is_member) => is_member == self.read_seq.is_some(),
         }
     }
-    finished
+
+    fn after(self, action: Action) -> Option<State> {
+        match action {
+            Action::Change(change, visibility) => Some(self.changed(change, visibility)),
+            Action::Saw(..) | Action::Listed(_) => None,
+        }
+    }
 }
 
 impl State {
@@ -174,20 +128,6 @@ impl State {
             read_seq: relation.member.map(|member| member.read_seq),
             left_at: relation.member.and_then(|member| member.left_at),
             departures,
-        }
-    }
-
-    /// Returns whether `action` is a read of this state.
-    fn fits(self, action: Action) -> bool {
-        match action {
-            Action::Change(_) => false,
-            Action::Saw(seen, erased) => {
-                let departures = self
-                    .departures
-                    .clamp(seen.departures, seen.departures + erased);
-                self == State { departures, ..seen }
-            }
-            Action::Listed(is_member) => is_member == self.read_seq.is_some(),
         }
     }
 
@@ -232,7 +172,11 @@ fn a_mark_may_advance_late_but_never_goes_back() {
     };
     let check = |ended: Option<u64>, marks: [u64; 2]| {
         let requests = [
-            (1, ended, Action::Change(Change::Read { seq: 5 })),
+            (
+                1,
+                ended,
+                Action::Change(Change::Read { seq: 5 }, Visibility::Public),
+            ),
             (3, Some(4), Action::Saw(member(marks[0]), 0)),
             (5, Some(6), Action::Saw(member(marks[1]), 0)),
         ];
@@ -241,7 +185,7 @@ fn a_mark_may_advance_late_but_never_goes_back() {
             span: Span { began, ended },
             action,
         });
-        linearize(member(0), Visibility::Public, &requests).is_ok()
+        linearize(member(0), &requests).is_ok()
     };
     assert!(check(None, [0, 0]) && check(None, [0, 5]) && check(Some(2), [5, 5]));
     assert!(!check(None, [5, 0]), "the mark went back");

@@ -4,6 +4,9 @@ mod bans;
 mod members;
 mod messages;
 mod mirrors;
+mod order;
+mod overviews;
+mod people;
 mod quota;
 mod state;
 mod streams;
@@ -19,6 +22,8 @@ pub(super) fn all(history: &History) -> Result<(), String> {
     streams::check(history)?;
     workers::check(history)?;
     quota::check(history)?;
+    people::check(history)?;
+    overviews::check(history)?;
     mirrors::check(history)?;
     messages::check(history)
 }
