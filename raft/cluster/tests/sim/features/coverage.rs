@@ -172,7 +172,7 @@ const COUNTERS: [(&str, Counter); 37] = [
     }),
 ];
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct Coverage([usize; COUNTERS.len()]);
 
 impl Coverage {

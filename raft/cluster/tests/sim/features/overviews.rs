@@ -163,7 +163,7 @@ fn draft(author: &str, action: TeamAction) -> Draft {
     let has_mentions = action == TeamAction::Post && !random().is_multiple_of(4);
     Draft {
         username: username(author),
-        body: MessageBody::parse(&text, text.len()).expect("it is short"),
+        body: MessageBody::parse(text.as_str(), text.len()).expect("it is short"),
         extras: has_mentions.then(|| Arc::new(extras)),
         ..clients::draft(None)
     }

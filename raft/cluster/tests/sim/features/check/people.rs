@@ -21,7 +21,7 @@ use crate::features::people::VISITOR;
 use crate::features::people::hash;
 
 #[derive(Clone, Copy, Debug)]
-enum Action {
+pub(super) enum Action {
     Change(PersonAction),
     Rejected(PersonAction, Refusal),
     Saw(Standing),
