@@ -114,6 +114,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(heads::ReadActivity, heads::serve_activity)
         .task(previews::ReadPreviews, previews::serve)
         .task(user_data::ScanForUser, user_data::serve)
+        .task(agenda::removed::CancelRemoved, agenda::removed::serve)
 }
 
 /// The service that the transport calls for requests and link events.

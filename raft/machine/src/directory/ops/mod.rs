@@ -92,6 +92,7 @@ commands! {
         SetPreferences(SetPreferences<'a>),
         DeleteUser(DeleteUser<'a>),
         ContinueUserDeletion(ContinueUserDeletion),
+        FinishCancellations(FinishCancellations),
     }
 }
 
