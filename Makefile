@@ -40,8 +40,8 @@ help: ## List the targets and variables
 	@echo "  ARGS              extra arguments for accord dev (run), cargo install (install), the suite (test), cargo"
 	@echo "                    test (sim, same-lives), accord bench (bench, bench-compare), criterion (bench-micro),"
 	@echo "                    accord-jepsen (jepsen), benches/peers (bench-peers), or accord-load (bench-agents,"
-	@echo "                    -channels, -community, -distance, -gap, -overload, -retention, -scrub, -subscriptions,"
-	@echo "                    -timers, -users)"
+	@echo "                    -channels, -community, -distance, -gap, -inbox, -overload, -retention, -scrub,"
+	@echo "                    -subscriptions, -timers, -users)"
 	@echo "  SUITE             the only suite to run (test): rust, sim, answers, openapi, python, install, tools, js,"
 	@echo "                    web, assistant, mirror or examples [all; with ARGS, rust]"
 	@echo "  NAME              tic-tac-toe, notes or agent (example); ARGS passes its options"
@@ -209,17 +209,18 @@ bench-community: setup ## Measure 10,000 browser users in 100 servers: make benc
 		exec "$$CARGO_TARGET_DIR/release/accord-load" community $${old:+--base "$$old/release/accord"} \
 		$(if $(SEED),--seed $(SEED)) $(ARGS)
 
-.PHONY: bench-agents bench-distance bench-gap bench-overload bench-retention bench-scrub bench-subscriptions bench-timers bench-users
+.PHONY: bench-agents bench-distance bench-gap bench-inbox bench-overload bench-retention bench-scrub bench-subscriptions bench-timers bench-users
 bench-agents: ## Measure the delay of a worker's claim, 200 streamed answers and 10,000 waiting jobs
 bench-distance: ## Measure latency, throughput and failover at round trips of 2, 30 and 150 ms
 bench-overload: ## Measure overload, catch-up and a slow node on 10 Mbit/s links
 bench-gap: ## Measure write downtime after the loss of a leader
+bench-inbox: ## Measure an inbox of 5,000 hibernating channels, and a search of a million messages in 1,000
 bench-retention: ## Measure disk and memory use under retention at full load, for ten minutes
 bench-scrub: ## Measure the cost of scrubs and repairs
 bench-subscriptions: ## Measure a durable subscription to 100,000 hibernating channels, at rest and while it catches up
 bench-timers: ## Measure the delivery delay of scheduled messages
 bench-users: ## Measure the cost of connected users, with one or many channels per socket
-bench-agents bench-distance bench-gap bench-overload bench-retention bench-scrub bench-subscriptions bench-timers bench-users: bench-%: setup
+bench-agents bench-distance bench-gap bench-inbox bench-overload bench-retention bench-scrub bench-subscriptions bench-timers bench-users: bench-%: setup
 	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" $* $(ARGS)
 

@@ -1,7 +1,7 @@
 //! The load programs. They measure a cluster from outside, through its sockets, and link none of the
 //! crates that they measure.
 //!
-//! `bench` is `accord bench`. `agents`, `channels`, `community`, `gap`, `links`, `retention`, `scrub`,
+//! `bench` is `accord bench`. `agents`, `channels`, `community`, `gap`, `inbox`, `links`, `retention`, `scrub`,
 //! `subscriptions`, `timers` and `users` are the scenarios of the program `accord-load`. The other modules serve both.
 
 #[cfg(feature = "scenarios")]
@@ -16,12 +16,16 @@ pub mod gap;
 pub mod host;
 pub mod http;
 #[cfg(feature = "scenarios")]
+pub mod inbox;
+#[cfg(feature = "scenarios")]
 pub mod links;
 pub mod percentiles;
 #[cfg(feature = "scenarios")]
 pub mod retention;
 #[cfg(feature = "scenarios")]
 pub mod scrub;
+#[cfg(feature = "scenarios")]
+mod sleeping;
 #[cfg(feature = "scenarios")]
 pub mod subscriptions;
 #[cfg(feature = "scenarios")]

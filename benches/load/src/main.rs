@@ -7,6 +7,7 @@ mod cli {
     pub mod channels;
     pub mod community;
     pub mod gap;
+    pub mod inbox;
     pub mod links;
     pub mod retention;
     pub mod scrub;
@@ -25,6 +26,7 @@ use cli::agents::Agents;
 use cli::channels::Channels;
 use cli::community::Community;
 use cli::gap::Gap;
+use cli::inbox::Inbox;
 use cli::links::{Distance, Overload};
 use cli::retention::Retention;
 use cli::scrub::Scrub;
@@ -47,6 +49,8 @@ enum Command {
     /// Run a part of the users of `community`, which starts this command
     #[command(hide = true)]
     Crowd,
+    /// Measure an inbox and a search of a server, both over many hibernating channels
+    Inbox(Inbox),
     /// Measure latency, throughput and failover with network delay between the nodes
     Distance(Distance),
     /// Measure overload, catch-up and a slow node on links of limited bandwidth
@@ -78,6 +82,7 @@ async fn perform(command: Command) -> Result<Verdict, String> {
         Command::Channels(channels) => cli::channels::perform(*channels).await,
         Command::Community(community) => cli::community::perform(*community).await,
         Command::Crowd => unreachable!("`main` runs this command itself"),
+        Command::Inbox(inbox) => cli::inbox::perform(inbox).await,
         Command::Distance(distance) => cli::links::distance(distance).await,
         Command::Overload(overload) => cli::links::overload(overload).await,
         Command::Retention(retention) => cli::retention::perform(retention).await,

@@ -7,23 +7,17 @@ use std::time::{Duration, Instant};
 use accord_jepsen::history::subscriptions::{Lag, Pulled};
 use accord_jepsen::run::Say;
 use accord_jepsen::wait::moment;
-use accord_jepsen::{
-    Api, ChannelRef, Cluster, ClusterOptions, RaftOptions, Response, post_until_acknowledged,
-    wait_until,
-};
-use futures_util::{StreamExt, TryStreamExt, future, stream};
+use accord_jepsen::{Api, ChannelRef, Cluster, post_until_acknowledged};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use crate::channels::idle::percent;
-use crate::channels::usage::cpu_time;
 use crate::links::{Failure, SOON};
+use crate::sleeping::{self, Usage, WORK_MAX, hibernate, succeeded};
 
 const PATH: &str = "/api/subscriptions/bench";
-const WORK_MAX: Duration = Duration::from_secs(1_800);
 /// The number of requests in flight while channels are created.
 const CREATIONS_MAX: usize = 64;
-/// Shortens the waits for hibernation.
-const IDLE_MS: u64 = 5_000;
 /// `from: "now"` includes the 20 s before it. The rest is a margin.
 const HISTORY_AGE: Duration = Duration::from_secs(25);
 /// Below the timeout of the HTTP client.
@@ -40,24 +34,8 @@ pub struct Settings {
     pub binary: PathBuf,
 }
 
-/// The nodes' counters at one moment.
-struct Usage {
-    at: Instant,
-    cpu: Duration,
-    opened: Vec<f64>,
-}
-
 pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
-    let options = ClusterOptions {
-        binary: Some(settings.binary.clone()),
-        raft: RaftOptions {
-            idle_ms: Some(IDLE_MS),
-            ..RaftOptions::default()
-        },
-        ready_within: WORK_MAX,
-        ..ClusterOptions::new(3)
-    };
-    let cluster = Cluster::start(options).await?;
+    let cluster = sleeping::start(&settings.binary).await?;
     let api = cluster.api(1);
     let channels = create_channels(&cluster, settings.channels).await?;
     moment(HISTORY_AGE).await;
@@ -67,15 +45,13 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
 
     let before = Usage::of(&cluster).await?;
     moment(settings.period).await;
-    before
-        .report("at rest, without a subscription", &cluster, say)
+    report(&before, "at rest, without a subscription", &cluster, say)
         .await?;
 
     let before = Usage::of(&cluster).await?;
     succeeded(api.send("PUT", PATH, &[], "").await?)?;
     await_no_lag(&api).await?;
-    before
-        .report("creating the subscription", &cluster, say)
+    report(&before, "creating the subscription", &cluster, say)
         .await?;
 
     let before = Usage::of(&cluster).await?;
@@ -84,8 +60,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
             return Err(format!("channel {channel} was delivered, but has not changed").into());
         }
     }
-    before
-        .report("at rest, with a waiting worker", &cluster, say)
+    report(&before, "at rest, with a waiting worker", &cluster, say)
         .await?;
 
     let mut changed = channels.chunks(settings.changed);
@@ -94,10 +69,8 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
         ("restarting all nodes and catching up", true),
     ] {
         let changed = changed.next().ok_or("there are too few channels")?;
-        catch_up(&cluster, changed, is_restarted)
-            .await?
-            .report(step, &cluster, say)
-            .await?;
+        let before = catch_up(&cluster, changed, is_restarted).await?;
+        report(&before, step, &cluster, say).await?;
     }
     Ok(())
 }
@@ -192,59 +165,14 @@ async fn await_no_lag(api: &Api) -> Result<(), Failure> {
     }
 }
 
-/// Waits until the nodes have only the directory open.
-async fn hibernate(cluster: &Cluster) -> Result<(), Failure> {
-    for api in cluster.apis(&cluster.ids()) {
-        let is_asleep = || async {
-            match api
-                .cluster()
-                .await
-                .map_err(|it| it.to_string())?
-                .groups
-                .open
-            {
-                ..=1 => Ok(()),
-                open => Err(format!("{open} groups are open")),
-            }
-        };
-        wait_until("hibernation", WORK_MAX, is_asleep).await?;
-    }
-    Ok(())
-}
-
-fn succeeded(response: Response) -> Result<Response, Failure> {
-    match response.status {
-        ..300 => Ok(response),
-        _ => Err(response.text().into()),
-    }
-}
-
-impl Usage {
-    async fn of(cluster: &Cluster) -> Result<Self, Failure> {
-        let apis = cluster.apis(&cluster.ids());
-        let opened = apis
-            .iter()
-            .map(|api| api.metric("accord_groups_woken_total"));
-        let opened = future::try_join_all(opened).await?;
-        let pids = cluster
-            .ids()
-            .into_iter()
-            .filter_map(|node| cluster.pid(node));
-        Ok(Self {
-            at: Instant::now(),
-            cpu: pids.map(cpu_time).sum::<Result<_, _>>()?,
-            opened,
-        })
-    }
-
-    /// Prints a row with the usage since this moment.
-    async fn report(&self, step: &str, cluster: &Cluster, say: Say<'_>) -> Result<(), Failure> {
-        let now = Self::of(cluster).await?;
+    /// Prints a row with the usage since `before`.
+    async fn report(before: &Usage, step: &str, cluster: &Cluster, say: Say<'_>) -> Result<(), Failure> {
+        let now = Usage::of(cluster).await?;
         let (seconds, cpu) = (
-            (now.at - self.at).as_secs_f64(),
-            now.cpu.saturating_sub(self.cpu),
+            (now.at - before.at).as_secs_f64(),
+            now.cpu.saturating_sub(before.cpu),
         );
-        let opened = now.opened.iter().zip(&self.opened);
+        let opened = now.opened.iter().zip(&before.opened);
         let opened: Vec<_> = opened
             .map(|(now, before)| (now - before).to_string())
             .collect();
@@ -256,4 +184,3 @@ impl Usage {
         ));
         Ok(())
     }
-}
