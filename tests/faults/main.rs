@@ -271,7 +271,9 @@ fn private_channels_on_a_partitioned_node() {
         operations.contains_key("members_refuse_former"),
         "{operations:?}"
     );
-    assert!(operations["members_socket_mark"].ok > 0, "{operations:?}");
+    for name in ["socket_mark", "visit", "block"] {
+        assert!(operations[&format!("members_{name}")].ok > 0, "{operations:?}");
+    }
 }
 
 #[test]

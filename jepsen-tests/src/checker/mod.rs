@@ -1,9 +1,9 @@
 //! Decides whether a history keeps the promises.
 //!
 //! One file for each property, P1 to P17, `changes/` for P18 to P24, `backups/` for P25 to P27, `members/` for
-//! P28 to P31, `state/` for P32 to P39, `quota` for P40 to P42, `workers/` for P43 to P47, and `subscriptions/` for
-//! P48 to P52. [`Property::statement`] says them in words. `F` is the final log of a channel, as read from every node
-//! after healing.
+//! P28 to P31 and P53 to P55, `state/` for P32 to P39, `quota` for P40 to P42, `workers/` for P43 to P47, and
+//! `subscriptions/` for P48 to P52. [`Property::statement`] says them in words. `F` is the final log of a channel, as
+//! read from every node after healing.
 //!
 //! Invariants:
 //! - the checker is a pure function of the history: no clock, no randomness, no I/O, so that a

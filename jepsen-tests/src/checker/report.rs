@@ -164,10 +164,13 @@ pub enum Property {
     P50,
     P51,
     P52,
+    P53,
+    P54,
+    P55,
 }
 
 impl Property {
-    pub const ALL: [Property; 52] = [
+    pub const ALL: [Property; 55] = [
         Property::P1,
         Property::P2,
         Property::P3,
@@ -220,6 +223,9 @@ impl Property {
         Property::P50,
         Property::P51,
         Property::P52,
+        Property::P53,
+        Property::P54,
+        Property::P55,
     ];
 
     /// The promise in words.
@@ -264,7 +270,7 @@ impl Property {
             Property::P27 => {
                 "backups verify and restore, and a restored channel takes writes in a new era"
             }
-            Property::P28 => "a private channel admits no outsider, and no former member after 5 s",
+            Property::P28 => "a private channel admits no outsider, and no removed or blocked user after 5 s",
             Property::P29 => "a member is admitted, and linearizable lists show the members",
             Property::P30 => "a read mark is never lost, moved back or invented",
             Property::P31 => "after healing all nodes and `me` sockets show the same lists",
@@ -297,6 +303,9 @@ impl Property {
             }
             Property::P51 => "a pull that begins after a deletion does not get the text",
             Property::P52 => "after healing a subscription's lag falls to 0",
+            Property::P53 => "a server admits exactly its members, and an invitation keeps its limit",
+            Property::P54 => "an external id names one server or channel",
+            Property::P55 => "after healing the inbox and a search of the server equal fresh reads",
         }
     }
 }

@@ -9,7 +9,7 @@ use super::Nanos;
 /// One attempt at a request, or one event on a socket. An event counts as invoked when its socket was opened.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The user who asked, or whom the manager added or removed.
+    /// The user who asked, or who was added, removed or blocked.
     pub user: String,
     pub node: u64,
     pub invoked: Nanos,
@@ -36,6 +36,10 @@ pub enum Action {
         users: BTreeSet<String>,
     },
     Post {
+        channel: String,
+    },
+    /// The user deletes a message of their own.
+    Delete {
         channel: String,
     },
     /// `seq` is that of an acknowledged message.
@@ -72,6 +76,24 @@ pub enum Action {
         is_stale: bool,
         items: Items,
     },
+    /// The user becomes a member of the server. `invitation` is the id of one that has a limit.
+    Join { invitation: Option<String> },
+    /// The user leaves the server, or is removed from it.
+    Leave,
+    ListServerMembers { users: BTreeSet<String> },
+    /// A read of the server's public channel with the user's token. The node has caught up since `invoked`.
+    Visit,
+    Invite { invitation: String, uses_max: u64 },
+    /// `uses` is absent if the list lacks the invitation.
+    ListUses { invitation: String, uses: Option<u64> },
+    /// The other user of this direct conversation blocks the user.
+    Block { channel: String },
+    Unblock { channel: String },
+    ListBlocks { channel: String, is_blocked: bool },
+    /// The creation of a server or channel returns this id.
+    Create { external_id: String, id: String },
+    /// A list with `?external_id=`.
+    Find { external_id: String, ids: Vec<String> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +132,9 @@ pub struct Snapshot {
     pub nodes: Vec<NodeState>,
     /// The list that each user's `me` socket has built.
     pub sockets: BTreeMap<String, Items>,
+    /// Absent if the program has no inbox. The error is that of a read that kept failing.
+    #[serde(default)]
+    pub overviews: Option<Result<Overviews, String>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +144,53 @@ pub struct NodeState {
     pub members: BTreeMap<String, BTreeSet<String>>,
     /// By user.
     pub lists: BTreeMap<String, Items>,
+}
+
+/// The reads of many channels, and the fresh reads that they must equal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overviews {
+    pub views: Vec<Overview>,
+    /// By channel, newest first.
+    pub messages: BTreeMap<String, Vec<Post>>,
+}
+
+/// One user's reads through one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overview {
+    pub node: u64,
+    pub user: String,
+    /// The users whom this one blocks.
+    pub blocks: BTreeSet<String>,
+    pub inbox: Vec<InboxItem>,
+    /// The results of a search of the server.
+    pub matches: Vec<Match>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxItem {
+    pub id: String,
+    pub read_seq: u64,
+    pub mentions: Option<u64>,
+    pub last_message: Option<Post>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Match {
+    pub channel: String,
+    #[serde(flatten)]
+    pub post: Post,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Post {
+    pub seq: u64,
+    pub timestamp: u64,
+    pub username: String,
+    pub message: String,
+    #[serde(default)]
+    pub deleted: bool,
+    #[serde(default)]
+    pub mentions: Vec<String>,
 }
 
 impl Action {
@@ -135,6 +207,18 @@ impl Action {
             Self::Receive { .. } => "receive",
             Self::ListChannels { .. } => "list_channels",
             Self::ListOwn { .. } => "list_own",
+            Self::Delete { .. } => "delete",
+            Self::Join { .. } => "join",
+            Self::Leave => "leave",
+            Self::ListServerMembers { .. } => "list_server_members",
+            Self::Visit => "visit",
+            Self::Invite { .. } => "invite",
+            Self::ListUses { .. } => "list_uses",
+            Self::Block { .. } => "block",
+            Self::Unblock { .. } => "unblock",
+            Self::ListBlocks { .. } => "list_blocks",
+            Self::Create { .. } => "create",
+            Self::Find { .. } => "find",
         }
     }
 
@@ -142,6 +226,7 @@ impl Action {
     pub fn guarded_channel(&self) -> Option<&str> {
         match self {
             Self::Post { channel }
+| Self::Delete { channel }
             | Self::Mark { channel, .. }
             | Self::SocketMark { channel, .. }
             | Self::Read { channel, .. }
@@ -151,7 +236,7 @@ impl Action {
             | Self::Remove { .. }
             | Self::ListMembers { .. }
             | Self::ListChannels { .. }
-            | Self::ListOwn { .. } => None,
+            | Self::ListOwn { .. } | Self::Join { .. } | Self::Leave | Self::ListServerMembers { .. } | Self::Visit | Self::Invite { .. } | Self::ListUses { .. } | Self::Block { .. } | Self::Unblock { .. } | Self::ListBlocks { .. } | Self::Create { .. } | Self::Find { .. } => None,
         }
     }
 }

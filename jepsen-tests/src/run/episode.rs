@@ -119,7 +119,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     if !settings.begins_with_old_binary() {
         context.changes.enable();
     }
-    for user in members::USERS {
+    for user in members::TOKEN_HOLDERS {
         let access = world
             .cluster()
             .user_access(user)

@@ -9,6 +9,7 @@ mod members;
 mod planted;
 mod quota;
 mod random;
+mod server_members;
 mod simulated;
 mod sketch;
 mod state;

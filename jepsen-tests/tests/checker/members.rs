@@ -12,11 +12,11 @@ use accord_jepsen::history::{History, jsonl};
 use accord_jepsen::workload::members::{MANAGER, USERS};
 
 const SECOND: u64 = 1_000_000_000;
-const CHANNEL: &str = "a";
-const MEMBER: &str = USERS[0];
+pub(super) const CHANNEL: &str = "a";
+pub(super) const MEMBER: &str = USERS[0];
 /// Is removed at 10 s.
-const FORMER: &str = USERS[1];
-const OUTSIDER: &str = USERS[3];
+pub(super) const FORMER: &str = USERS[1];
+pub(super) const OUTSIDER: &str = USERS[3];
 
 #[test]
 fn a_correct_history_passes_and_can_be_saved() {
@@ -227,14 +227,14 @@ fn expect<const N: usize>(entries: [Entry; N], expected: &[Property]) {
     assert_eq!(broken, expected, "{entries:?}: {:?}", report.anomalies);
 }
 
-fn unchecked(report: &Report) -> Vec<Property> {
+pub(super) fn unchecked(report: &Report) -> Vec<Property> {
     let all = report.unchecked.iter().map(|(property, _)| *property);
     let mut found: Vec<Property> = all.filter(|it| *it >= P28).collect();
     found.sort_unstable();
     found
 }
 
-fn correct() -> History {
+pub(super) fn correct() -> History {
     let members = vec![
         ok(MEMBER, 1, add()),
         ok(FORMER, 1, add()),
@@ -264,6 +264,7 @@ fn correct() -> History {
         heads: heads.into(),
         nodes: vec![node(1), node(2)],
         sockets: lists.clone(),
+        overviews: None,
     };
     History {
         members,
@@ -272,7 +273,7 @@ fn correct() -> History {
     }
 }
 
-fn ok(user: &str, second: u64, action: Action) -> Entry {
+pub(super) fn ok(user: &str, second: u64, action: Action) -> Entry {
     Entry {
         user: user.to_owned(),
         node: 1,
@@ -284,11 +285,11 @@ fn ok(user: &str, second: u64, action: Action) -> Entry {
     }
 }
 
-fn ended(outcome: Outcome, entry: Entry) -> Entry {
+pub(super) fn ended(outcome: Outcome, entry: Entry) -> Entry {
     Entry { outcome, ..entry }
 }
 
-fn refused(user: &str, second: u64, action: Action, status: u16, problem: &str) -> Entry {
+pub(super) fn refused(user: &str, second: u64, action: Action, status: u16, problem: &str) -> Entry {
     let (problem, detail) = (problem.to_owned(), String::new());
     Entry {
         refusal: Some(Refusal {
@@ -300,11 +301,11 @@ fn refused(user: &str, second: u64, action: Action, status: u16, problem: &str) 
     }
 }
 
-fn hidden(user: &str, second: u64, action: Action) -> Entry {
+pub(super) fn hidden(user: &str, second: u64, action: Action) -> Entry {
     refused(user, second, action, 404, "unknown-channel")
 }
 
-fn add() -> Action {
+pub(super) fn add() -> Action {
     let channel = CHANNEL.to_owned();
     Action::Add { channel }
 }
@@ -314,7 +315,7 @@ fn remove() -> Action {
     Action::Remove { channel }
 }
 
-fn post() -> Action {
+pub(super) fn post() -> Action {
     let channel = CHANNEL.to_owned();
     Action::Post { channel }
 }
@@ -338,7 +339,7 @@ fn socket_mark(seq: u64, confirmed: Option<u64>) -> Action {
     }
 }
 
-fn read(second: Option<u64>) -> Action {
+pub(super) fn read(second: Option<u64>) -> Action {
     let (channel, posted) = (CHANNEL.to_owned(), second.map(|it| it * SECOND));
     Action::Read { channel, posted }
 }
@@ -356,7 +357,7 @@ fn members(users: &[&str]) -> Action {
     Action::ListMembers { channel, users }
 }
 
-fn channels(is_stale: bool, is_listed: bool) -> Action {
+pub(super) fn channels(is_stale: bool, is_listed: bool) -> Action {
     let channels = is_listed.then(|| CHANNEL.to_owned()).into_iter().collect();
     Action::ListChannels { is_stale, channels }
 }

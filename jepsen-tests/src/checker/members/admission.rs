@@ -1,7 +1,8 @@
-//! P28: a private channel admits no outsider, and a former member only briefly. P29: it admits its members, and
-//! linearizable lists show the acknowledged changes.
+//! P28: a private channel admits no outsider, and a former member or a blocked user only briefly. P29: it admits its
+//! members, and linearizable lists show the acknowledged changes.
 
 use super::model::{Model, Relation};
+use super::server;
 use crate::checker::Property;
 use crate::history::Nanos;
 use crate::history::members::{Action, Entry, Outcome, Refusal};
@@ -43,6 +44,7 @@ pub(super) fn check(model: &Model<'_>, entry: &Entry, add: &mut impl FnMut(Prope
                 check_listed(user, channel, users.contains(*user), false);
             }
         }
+        Action::ListBlocks { channel, is_blocked } => check_listed(&entry.user, channel, !is_blocked, false),
         Action::ListChannels { is_stale, channels } => {
             for channel in &model.channels {
                 check_listed(&entry.user, channel, channels.contains(*channel), *is_stale);
@@ -75,20 +77,30 @@ pub(super) fn must_refuse(relation: &Relation<'_>, entry: &Entry) -> bool {
 fn property_broken_by(model: &Model<'_>, entry: &Entry, refusal: &Refusal) -> Option<Property> {
     let is_transient = matches!(refusal.status, 429 | 500 | 502..);
     let Some(channel) = entry.action.guarded_channel() else {
-        return (!is_transient).then_some(Property::P29);
+        if is_transient || server::explains(model, entry, refusal.status, &refusal.problem) {
+            return None;
+        }
+        return Some(match entry.action {
+            Action::Join { .. } | Action::Leave | Action::Visit | Action::Invite { .. } => Property::P53,
+            Action::Create { .. } | Action::Find { .. } => Property::P54,
+            _ => Property::P29,
+        });
     };
     let relation = model.relation(&entry.user, channel);
-    let is_unknown_channel =
-        refusal.status == 404 && matches!(refusal.problem.as_str(), "unknown-channel" | "");
+    let (status, problem) = match model.conversations.contains(channel) {
+        true => (403, "banned"),
+        false => (404, "unknown-channel"),
+    };
+    let is_denial = refusal.status == status && [problem, ""].contains(&refusal.problem.as_str());
     if relation.is_outsider() {
-        return (!is_unknown_channel && refusal.status != 503).then_some(Property::P28);
+        return (!is_denial && refusal.status != 503).then_some(Property::P28);
     }
     // A lagging node can open a socket, and then apply a removal that a later addition has undone.
     let from = match entry.action {
         Action::Receive { .. } => entry.invoked.saturating_sub(STALENESS_MAX),
         _ => entry.invoked,
     };
-    let is_wrong = match is_unknown_channel {
+    let is_wrong = match is_denial {
         true => relation.member_since(from, entry.returned).is_some(),
         false => !is_transient,
     };

@@ -1,10 +1,14 @@
-//! P28 to P31: the properties of private channels, their members and their read marks.
+//! P28 to P31: the properties of private channels, their members and their read marks. P53 to P55: those of
+//! server members, external ids, the inbox and server search.
 //!
 //! Each request costs one pass over its user's writes to a channel. The workload's low, fixed rate keeps that cheap.
 
 mod admission;
+mod external_ids;
 mod marks;
 mod model;
+mod overviews;
+mod server;
 mod snapshot;
 
 pub use snapshot::disagreements;
@@ -12,6 +16,7 @@ pub use snapshot::disagreements;
 use super::report::{Anomaly, Property, Report};
 use crate::history::History;
 use crate::history::members::{Entry, Outcome};
+use external_ids::ExternalIds;
 use model::Model;
 
 /// The figures without which a run proves nothing about a property.
@@ -20,12 +25,18 @@ const REQUIRED: [(&str, Property); 3] = [
     ("members_receive", Property::P29),
     ("members_mark", Property::P30),
 ];
+/// The same, if the program has server members.
+const REQUIRED_WITH_SERVER: [(&str, Property); 2] = [
+    ("members_list_uses", Property::P53),
+    ("members_find", Property::P54),
+];
 
 pub fn check(history: &History, report: &mut Report) {
     if history.members.is_empty() {
         return;
     }
     let model = Model::new(&history.members);
+    let mut external_ids = ExternalIds::default();
     for entry in &history.members {
         let mut add = |property, what: String| {
             let (user, name, node) = (&entry.user, entry.action.name(), entry.node);
@@ -34,6 +45,8 @@ pub fn check(history: &History, report: &mut Report) {
         };
         admission::check(&model, entry, &mut add);
         marks::check(&model, entry, &mut add);
+        server::check(&model, entry, &mut add);
+        external_ids.check(entry, &mut add);
         count(entry.action.name(), entry.outcome, report);
         if is_refused_former_member(&model, entry) {
             count("refuse_former", Outcome::Ok, report);
@@ -44,13 +57,22 @@ pub fn check(history: &History, report: &mut Report) {
             for what in disagreements(snapshot) {
                 report.add(Anomaly::new(Property::P31, what));
             }
+            let differences = match &snapshot.overviews {
+                Some(Ok(read)) => overviews::differences(snapshot, read),
+                Some(Err(error)) => vec![format!("a final read failed: {error}")],
+                None => Vec::new(),
+            };
+            for what in differences {
+                report.add(Anomaly::new(Property::P55, what));
+            }
         }
         None => {
             let why = "the run ended before the final lists".to_owned();
             report.unchecked.push((Property::P31, why));
         }
     }
-    for (name, property) in REQUIRED {
+    let with_server = REQUIRED_WITH_SERVER.into_iter().filter(|_| model.has_server_members());
+    for (name, property) in REQUIRED.into_iter().chain(with_server) {
         let counts = report.figures.operations.get(name);
         if counts.is_none_or(|counts| counts.ok == 0) {
             let why = format!("no {name} succeeded");

@@ -1,10 +1,15 @@
-//! Decides when a user was certainly a member of a channel, and when certainly not.
+//! Decides when a user was certainly a member of a channel or of the server, and when certainly not.
 //!
-//! One manager makes all changes, one at a time. A change with an unknown outcome can take effect at any later time,
+//! A removal from the server counts as a removal from each of its channels. A block counts as a removal from the
+//! direct conversation, and its end as an addition.
+//!
+//! One client makes all changes that concern a user, one at a time.
+//! A change with an unknown outcome can take effect at any later time,
 //! for example when a paused node resumes. After it, the opposite state is never certain again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::server::Invitations;
 use crate::history::Nanos;
 use crate::history::members::{Action, Entry, Outcome};
 
@@ -12,6 +17,13 @@ use crate::history::members::{Action, Entry, Outcome};
 pub(super) struct Model<'h> {
     pub(super) users: BTreeSet<&'h str>,
     pub(super) channels: BTreeSet<&'h str>,
+    /// The direct conversations in which a user was blocked.
+    pub(super) conversations: BTreeSet<&'h str>,
+    pub(super) invitations: Invitations<'h>,
+    /// The users whom any list showed as members of the server.
+    pub(super) listed_in_server: BTreeSet<&'h str>,
+    /// The memberships of the server, by user.
+    server: BTreeMap<&'h str, Relation<'h>>,
     /// By user and channel.
     relations: BTreeMap<(&'h str, &'h str), Relation<'h>>,
     /// The sorted invocation times of each channel's posts, except those that certainly failed.
@@ -38,6 +50,10 @@ impl<'h> Model<'h> {
                 model.add(entry);
             }
         }
+        for ((user, _), relation) in &mut model.relations {
+            let changes = model.server.get(user).into_iter().flat_map(|it| &it.changes);
+            relation.changes.extend(changes.filter(|it| !is_addition(it)));
+        }
         for posts in model.posts.values_mut() {
             posts.sort_unstable();
         }
@@ -47,6 +63,15 @@ impl<'h> Model<'h> {
     pub(super) fn relation<'a>(&'a self, user: &'a str, channel: &'a str) -> &'a Relation<'a> {
         let found = self.relations.get(&(user, channel));
         found.unwrap_or(&self.unrelated)
+    }
+
+    pub(super) fn in_server(&self, user: &str) -> &Relation<'h> {
+        self.server.get(user).unwrap_or(&self.unrelated)
+    }
+
+    /// Whether the server was for members only. An older program has no such servers.
+    pub(super) fn has_server_members(&self) -> bool {
+        !self.server.is_empty()
     }
 
     /// An upper bound of a channel's head at a time.
@@ -63,6 +88,21 @@ impl<'h> Model<'h> {
                 let relation = self.relations.entry(key(channel)).or_default();
                 relation.changes.push(entry);
             }
+            Action::Block { channel } | Action::Unblock { channel } => {
+                self.conversations.insert(channel);
+                let relation = self.relations.entry(key(channel)).or_default();
+                relation.changes.push(entry);
+            }
+            Action::Join { .. } | Action::Leave => {
+                self.server.entry(&entry.user).or_default().changes.push(entry);
+                if let Action::Join { invitation: Some(id) } = &entry.action {
+                    self.invitations.entry(id).or_default().accepts.push(entry);
+                }
+            }
+            Action::Invite { invitation, uses_max } => {
+                self.invitations.entry(invitation).or_default().uses_max = *uses_max;
+            }
+            Action::ListServerMembers { users } => self.listed_in_server.extend(users.iter().map(String::as_str)),
             Action::Post { channel } => self.posts.entry(channel).or_default().push(entry.invoked),
             Action::Mark { channel, seq } => {
                 let relation = self.relations.entry(key(channel)).or_default();
@@ -134,5 +174,5 @@ impl Relation<'_> {
 }
 
 fn is_addition(entry: &Entry) -> bool {
-    matches!(entry.action, Action::Add { .. })
+    matches!(entry.action, Action::Add { .. } | Action::Join { .. } | Action::Unblock { .. })
 }

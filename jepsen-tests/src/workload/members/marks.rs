@@ -38,7 +38,7 @@ pub(super) async fn send(mut client: Client) {
         };
         while pace.wait(&mut phase).await {
             let channel = rng.pick(&channels);
-            session.post(context.pick_node(rng), channel).await;
+            session.post(context.pick_node(rng), channel, None).await;
             let (seq, invoked) = (session.head(channel), context.clock.now());
             let exchanging = Box::pin(exchange(&mut socket, channel, seq, invoked));
             let result = tokio::select! {

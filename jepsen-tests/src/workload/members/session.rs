@@ -30,7 +30,7 @@ pub struct Session {
 pub(super) struct Attempt {
     node: u64,
     invoked: Nanos,
-    outcome: Outcome,
+    pub(super) outcome: Outcome,
     refusal: Option<Refusal>,
 }
 
@@ -43,8 +43,8 @@ pub(super) struct ListedItem {
 }
 
 #[derive(Deserialize)]
-struct Member {
-    username: String,
+pub(crate) struct Member {
+    pub username: String,
 }
 
 impl Session {
@@ -95,8 +95,11 @@ impl Session {
     }
 
     /// Posts the current time of the run, from which readers learn how new the message is at least.
-    pub async fn post(&self, node: NodeAddress, channel: &ChannelRef) -> Option<u64> {
-        let body = json!({"username": self.user, "message": self.context.clock.now().to_string()});
+    pub async fn post(&self, node: NodeAddress, channel: &ChannelRef, mentioned: Option<&str>) -> Option<u64> {
+        let mut body = json!({"username": self.user, "message": self.context.clock.now().to_string()});
+        if let Some(user) = mentioned {
+            body["mentions"] = json!([user]);
+        }
         let (attempt, posted) = self
             .send::<Message>(node, "POST", &channel.messages(), Some(body))
             .await;
@@ -112,6 +115,13 @@ impl Session {
         let head = heads.entry(id.clone()).or_default();
         *head = seq.max(*head);
         Some(seq)
+    }
+
+    pub(super) async fn delete(&self, node: NodeAddress, channel: &ChannelRef, seq: u64) {
+        let path = format!("{}/{seq}", channel.messages());
+        let (attempt, _) = self.send::<Value>(node, "DELETE", &path, None).await;
+        let channel = channel.channel.clone();
+        self.record(attempt, Action::Delete { channel });
     }
 
     /// Returns the highest acknowledged `seq`.
@@ -181,7 +191,7 @@ impl Session {
     }
 
     /// Returns the body only if the request succeeded.
-    async fn send<T: DeserializeOwned>(
+    pub(super) async fn send<T: DeserializeOwned>(
         &self,
         node: NodeAddress,
         method: &'static str,
@@ -261,6 +271,10 @@ impl Attempt {
             outcome,
             refusal,
         }
+    }
+
+    pub(super) fn since(self, invoked: Nanos) -> Self {
+        Self { invoked, ..self }
     }
 
     /// Adds the attempt to the history, as one that has just returned.

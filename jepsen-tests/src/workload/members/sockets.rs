@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::session::{Attempt, ListedItem};
-use super::{Session, channels};
+use super::{Session, channels, places};
 use crate::client::socket::Socket;
 use crate::client::wire::ChannelRef;
 use crate::history::changes::Transport;
@@ -30,15 +30,23 @@ const TRANSPORTS: [Transport; 3] = [
 ];
 
 /// Follows the channel with the client's index until the load ends.
-pub(super) async fn follow_channel(mut client: Client) {
+pub(super) async fn follow_channel(client: Client) {
+    if let Some(channels) = channels(&client.context).await {
+        let channel = &channels[client.index as usize];
+        follow(client, channel).await;
+    }
+}
+
+pub(super) async fn follow_conversation(client: Client) {
+    let places = places(&client.context).await;
+    if let Some(conversation) = places.map(|it| it.conversation.clone()) {
+        follow(client, &conversation).await;
+    }
+}
+
+async fn follow(mut client: Client, channel: &ChannelRef) {
     let (context, rng) = (&client.context, &mut client.rng);
-    let Some(channels) = channels(context).await else {
-        return;
-    };
-    let (session, channel) = (
-        Session::new(context, &client.name),
-        &channels[client.index as usize],
-    );
+    let session = Session::new(context, &client.name);
     let (mut phase, mut paused) = (context.phase.clone(), context.phase.clone());
     let following = async {
         loop {

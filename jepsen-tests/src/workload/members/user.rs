@@ -1,6 +1,6 @@
 //! A user's requests over REST.
 
-use super::{Session, channels};
+use super::{Session, USERS, channels};
 use crate::workload::Client;
 use crate::workload::changes::pace;
 
@@ -8,8 +8,9 @@ use crate::workload::changes::pace;
 pub(super) const PER_SECOND: f64 = 2.0;
 /// A mark is up to this many messages old, so that devices also send marks that must change nothing.
 const BEHIND_MAX: u64 = 2;
+const DELETE_ONE_IN: u64 = 4;
 
-/// One device, which posts, advances marks, and reads and lists linearizably.
+/// One device, which posts, deletes, advances marks, and reads and lists linearizably.
 pub(super) async fn act(mut client: Client) {
     let (context, rng) = (&client.context, &mut client.rng);
     let Some(channels) = channels(context).await else {
@@ -17,12 +18,25 @@ pub(super) async fn act(mut client: Client) {
     };
     let session = Session::new(context, &client.name);
     let (mut pace, mut phase) = (pace(client.per_second, rng), context.phase.clone());
+    let places = context.members.places.get();
+    // `members_only` does not keep a client without a token out of a public channel.
+    let guarded = places.filter(|_| session.access.scheme() == "https");
     while pace.wait(&mut phase).await {
         let (node, channel) = (context.pick_node(rng), rng.pick(&channels));
         match rng.below(10) {
-            0..3 => _ = session.post(node, channel).await,
+            0..3 => {
+                let mentioned = places.map(|_| *rng.pick(&USERS));
+                if let Some(seq) = session.post(node, channel, mentioned).await
+                    && rng.below(DELETE_ONE_IN) == 0
+                {
+                    session.delete(context.pick_node(rng), channel, seq).await;
+                }
+            }
             3..6 => session.mark(node, channel, rng.below(BEHIND_MAX + 1)).await,
-            6..8 => _ = session.list_own(node, false).await,
+            6..8 => match guarded {
+                Some(places) => session.visit(node, places).await,
+                None => _ = session.list_own(node, false).await,
+            },
             8 => _ = session.read(node, channel, false).await,
             _ => session.list_channels(node, &channel.server, false).await,
         }

@@ -174,9 +174,10 @@ async fn subscribe(session: &mut Session, plan: Plan) -> Option<()> {
         returned: 0,
     };
     let from = if plan.is_from_start { "start" } else { "now" };
+    let body = json!({"from": from, "direct": plan.is_of_cluster});
     let request = Request {
         method: "PUT",
-        ..Request::post(path(&subscription), json!({"from": from}))
+        ..Request::post(path(&subscription), body)
     };
     session.expect(&request, &[]).await.result.ok()?;
     let context = &session.context;
