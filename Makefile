@@ -246,6 +246,11 @@ jepsen-unattended: setup ## Flip bits, wipe a disk and kill a node, with nobody 
 	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen
 	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-jepsen" unattended $(if $(SEED),--seed $(SEED)) --time $(TIME) $(ARGS)
 
+.PHONY: jepsen-community
+jepsen-community: setup ## Run the community of bench-community on five nodes under faults: make jepsen-community TIME=30m
+	@$(WITH_ENV) cargo build --release $(LOCKED) $(WITH_LOAD)
+	@$(WITH_ENV) exec "$$CARGO_TARGET_DIR/release/accord-load" community $(if $(SEED),--seed $(SEED)) --faults $(TIME) $(ARGS)
+
 .PHONY: test-upgrade
 test-upgrade: setup ## Upgrade from an earlier commit, roll back and finalize, under load; not part of CI
 	@$(WITH_ENV) cargo build --release $(LOCKED) --package accord --package accord-jepsen --bin accord --bin accord-jepsen

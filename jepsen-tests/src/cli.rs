@@ -5,7 +5,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use crate::run::{Say, Verdict};
+use crate::report;
+use crate::run::companion::Companion;
+use crate::run::settings::Settings;
+use crate::run::{Say, Verdict, episode};
 
 /// Nodes of a run: a majority of one proves nothing, and more than seven fit no test machine.
 pub const NODES_MAX: u64 = 7;
@@ -55,6 +58,30 @@ pub fn execute(program: &str, command: impl Future<Output = Result<Verdict, Stri
             ExitCode::from(Verdict::Unknown.exit_code())
         }
     }
+}
+
+/// Runs an episode, and prints its report.
+pub async fn run_episode(settings: &Settings, companion: Option<&mut dyn Companion>) -> Result<Verdict, String> {
+    SAY(&format!("seed {}: {}", settings.seed, settings.replay()));
+    let ended = Box::pin(episode::run_with(settings, companion, SAY)).await;
+    let episode = ended.map_err(|error| format!("{error}\nagain: {}", settings.replay()))?;
+    for line in report::lines(&episode.history, &episode.report) {
+        SAY(&line);
+    }
+    for odd in &episode.oddities.first {
+        SAY(&format!("BROKEN contract: {odd}"));
+    }
+    for reason in &episode.reasons {
+        SAY(&format!("not proven: {reason}"));
+    }
+    if let Some(kept) = &episode.kept {
+        SAY(&format!("kept in {}", kept.display()));
+    }
+    SAY(&format!("seed {}: {}", settings.seed, episode.verdict));
+    if episode.verdict != Verdict::Passed {
+        SAY(&format!("again: {}", settings.replay()));
+    }
+    Ok(episode.verdict)
 }
 
 pub fn rate(text: &str) -> Result<f64, String> {

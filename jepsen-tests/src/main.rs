@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use accord_jepsen::checker;
-use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, execute, new_seed, rate};
+use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, execute, new_seed, rate, run_episode};
 use accord_jepsen::history::jsonl;
 use accord_jepsen::nemesis::FaultKind;
 use accord_jepsen::operator::{self, Procedure};
@@ -20,7 +20,7 @@ use accord_jepsen::run::settings::{
     COMMANDS_DEFAULT, DOZE_MS, NETWORKS, Nemesis, RATE_DEFAULT, Settings,
 };
 use accord_jepsen::run::upgrade::Upgrade;
-use accord_jepsen::run::{Verdict, artifacts, campaign, episode, unattended};
+use accord_jepsen::run::{Verdict, artifacts, campaign, unattended};
 use accord_jepsen::workload::{Workload, names};
 use accord_jepsen::world::NetworkKind;
 use clap::{Args, Parser, Subcommand};
@@ -298,26 +298,7 @@ async fn perform(command: Command) -> Result<Verdict, String> {
 }
 
 async fn run(settings: Settings) -> Result<Verdict, String> {
-    SAY(&format!("seed {}: {}", settings.seed, settings.replay()));
-    let ended = Box::pin(episode::run(&settings, SAY)).await;
-    let episode = ended.map_err(|error| format!("{error}\nagain: {}", settings.replay()))?;
-    for line in report::lines(&episode.history, &episode.report) {
-        SAY(&line);
-    }
-    for odd in &episode.oddities.first {
-        SAY(&format!("BROKEN contract: {odd}"));
-    }
-    for reason in &episode.reasons {
-        SAY(&format!("not proven: {reason}"));
-    }
-    if let Some(kept) = &episode.kept {
-        SAY(&format!("kept in {}", kept.display()));
-    }
-    SAY(&format!("seed {}: {}", settings.seed, episode.verdict));
-    if episode.verdict != Verdict::Passed {
-        SAY(&format!("again: {}", settings.replay()));
-    }
-    Ok(episode.verdict)
+    run_episode(&settings, None).await
 }
 
 fn check(file: &Path, out: Option<&Path>) -> Result<Verdict, String> {

@@ -75,6 +75,8 @@ pub struct ClusterOptions {
     pub extra: String,
     /// Lines to add to the `[cluster]` section of every cluster file.
     pub cluster_keys: String,
+    /// Lines to add to the `[auth]` section of a secure cluster.
+    pub auth_keys: String,
     /// Where and how nodes run, in their order; may be shorter than `nodes`.
     pub places: Vec<NodePlace>,
     /// How long a node may take until `/readyz` answers 200.
@@ -110,6 +112,7 @@ impl ClusterOptions {
             environment: Vec::new(),
             extra: String::new(),
             cluster_keys: String::new(),
+            auth_keys: String::new(),
             places: Vec::new(),
             ready_within: Duration::from_secs(60),
             directory_prefix: "accord-test-".to_owned(),

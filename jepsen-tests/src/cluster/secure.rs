@@ -1,6 +1,6 @@
 //! Certificates and a token for a cluster, made by the product's commands as an operator would.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::config::quoted;
@@ -22,23 +22,33 @@ impl Cluster {
                 .arg("--out")
                 .arg(&tls),
         )?;
-        let secret_file = self.directory.join("token.secret");
+        let secret_file = self.token_secret_file();
         let mut rng = Rng::fresh();
         let secret = [(); 4].map(|()| format!("{:016x}", rng.next_u64()));
         std::fs::write(&secret_file, secret.concat())
             .map_err(|source| io_error("writing the secret of tokens", source))?;
-        self.secure_sections = sections(&secret_file, &tls);
+        self.secure_sections = sections(&secret_file, &tls, &self.options.auth_keys);
         self.write_configs()?;
         let token = self.mint_token("jepsen", "read,write,manage,impersonate")?;
         self.client_environment = vec![
             ("ACCORD_TOKEN", token.as_str().into()),
-            ("ACCORD_CA_FILE", tls.join("ca.pem").into()),
+            ("ACCORD_CA_FILE", self.ca_file().into()),
         ];
         self.access = Access::default()
             .with_token(Some(&token))
-            .trusting(&tls.join("ca.pem"))
+            .trusting(&self.ca_file())
             .map_err(|source| io_error("reading the cluster's authority", source))?;
         Ok(())
+    }
+
+    /// The authority of a secure cluster's certificates.
+    pub fn ca_file(&self) -> PathBuf {
+        self.directory.join("tls/ca.pem")
+    }
+
+    /// The HMAC secret of a secure cluster's tokens.
+    pub fn token_secret_file(&self) -> PathBuf {
+        self.directory.join("token.secret")
     }
 
     /// Returns the credentials of an ordinary user, who may read and write. Only a secure cluster has tokens.
@@ -80,7 +90,7 @@ fn output_of(command: &mut Command) -> Result<String, ClusterError> {
 }
 
 /// Rates are off, since all clients of a test share one token.
-fn sections(secret_file: &Path, tls: &Path) -> String {
+fn sections(secret_file: &Path, tls: &Path, auth_keys: &str) -> String {
     let secret_file = quoted(&secret_file.to_string_lossy());
     let [cert, key, ca] = [
         "node-${ACCORD_NODE}.pem",
@@ -93,7 +103,7 @@ fn sections(secret_file: &Path, tls: &Path) -> String {
 [auth]
 anonymous = "none"
 hmac_secret_file = {secret_file}
-
+{auth_keys}
 [rates]
 enabled = false
 

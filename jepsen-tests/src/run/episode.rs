@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::backups::BackupClient;
+use super::companion::Companion;
 use super::ending::membership::addresses;
 use super::settings::{Nemesis, Settings, shares_loopback};
 use super::{Say, Verdict, artifacts, ending, unattended};
@@ -79,6 +80,11 @@ pub enum RunError {
 
 /// Runs one episode. An error means that there is nothing to judge.
 pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError> {
+    Box::pin(run_with(settings, None, say)).await
+}
+
+/// Like [`run`], beside the load of another program.
+pub async fn run_with(settings: &Settings, mut companion: Option<&mut dyn Companion>, say: Say<'_>) -> Result<Episode, RunError> {
     // Before the nodes, which are given its address, and until they have ended.
     let endpoint = match settings.has_commands() {
         true => Some(start_endpoint(settings).await?),
@@ -97,7 +103,14 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     if settings.is_unattended {
         options = unattended::configure(options);
     }
+    if let Some(companion) = &companion {
+        options = companion.configure(options);
+    }
     let world = World::start(options).await?;
+    if let Some(companion) = &mut companion {
+        let started = companion.start(world.cluster()).await;
+        started.map_err(RunError::Request)?;
+    }
     let (kinds, cannot) = chosen(settings, &world);
     for (kind, why) in &cannot {
         say(&format!("cannot inject {kind} here: {why}"));
@@ -116,6 +129,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
         true => settings.commands,
         false => 0,
     };
+    context.rest = settings.rest();
     if !settings.begins_with_old_binary() {
         context.changes.enable();
     }
@@ -146,7 +160,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
             _ => Box::pin(load(&world, &context, &phase, &steps, settings, say)).await,
         }
     };
-    let backup_client = || BackupClient::new(world.cluster(), &context, settings.seed);
+    let backup_client = || BackupClient::new(world.cluster(), &context, settings);
     let mut backups = settings.backups.then(backup_client);
     let backing_up = async {
         match &mut backups {
@@ -167,6 +181,11 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
         mut subscribers,
     } = clients;
     let mut reasons = drained(&mut askers, "a client").await;
+    if let Some(companion) = &mut companion {
+        for violation in companion.stop().await {
+            context.odd(violation);
+        }
+    }
     let slept_under_load = slept(&world).await;
     say("healing");
     let healed = recorder.clock().now();
@@ -210,7 +229,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     let _ = phase.send(Phase::Done);
     reasons.extend(drained(&mut subscribers, "a subscriber").await);
     if settings.is_unattended {
-        Box::pin(unattended::check_ending(&world, &context, say)).await;
+        Box::pin(unattended::check_ending(&world, &context, settings, say)).await;
     }
     if let Some(backups) = &mut backups {
         Box::pin(backups.take_last()).await;
@@ -244,7 +263,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
     // The check needs the processors for itself, and nobody needs the nodes any more.
     world.cluster().kill_all().map_err(WorldError::from)?;
     if let Some(backups) = backups {
-        let (backups, restores) = Box::pin(backups.restore(settings.time, say)).await;
+        let (backups, restores) = Box::pin(backups.restore(say)).await;
         (history.backups, history.restores) = (Some(backups), restores);
     }
     let (history, mut report) = checked(history).await;

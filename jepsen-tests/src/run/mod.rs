@@ -4,6 +4,7 @@
 pub mod artifacts;
 mod backups;
 pub mod campaign;
+pub mod companion;
 pub mod ending;
 pub mod episode;
 pub mod reshape;

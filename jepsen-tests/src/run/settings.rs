@@ -45,6 +45,9 @@ const RESHAPE_MOVES_PER_SECOND: u64 = 40;
 const DRAIN_MS: u64 = 1_000;
 /// One episode in this many changes the membership, in a campaign of all faults.
 const MEMBERSHIP_EVERY: u64 = 3;
+/// A large episode has time for this many rests, or more.
+const RESTS: u32 = 30;
+const REST_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -82,6 +85,8 @@ pub struct Settings {
     pub reshape: Option<Reshape>,
     /// Replaces the plan of faults by damage that the cluster must repair by itself.
     pub is_unattended: bool,
+    /// Set if a [`Companion`](super::companion::Companion) runs too: the command that repeats the episode.
+    pub companion: Option<String>,
 }
 
 /// Which faults to inject.
@@ -132,6 +137,7 @@ impl Settings {
             upgrade: None,
             reshape: None,
             is_unattended: false,
+            companion: None,
         }
     }
 
@@ -147,8 +153,38 @@ impl Settings {
         }
     }
 
+    /// An unattended episode with tokens, backups, agents and subscriptions, beside another program's load.
+    pub fn with_companion(seed: u64, replay: String) -> Self {
+        let further = [Workload::Commands, Workload::Workers, Workload::Subscriptions];
+        Self {
+            workloads: unattended::WORKLOADS.into_iter().chain(further).collect(),
+            // They end with the load.
+            commands: u64::MAX,
+            secure: true,
+            backups: true,
+            companion: Some(replay),
+            ..Self::unattended(seed)
+        }
+    }
+
+    /// Whether the cluster may have thousands of channels and clients, so that repairs and backups take long.
+    pub fn is_large(&self) -> bool {
+        self.companion.is_some()
+    }
+
+    /// The pause between two faults, and between two erasures, of a large episode. It is zero in any other.
+    pub fn rest(&self) -> Duration {
+        match self.is_large() {
+            true => (self.time / RESTS).min(REST_MAX),
+            false => Duration::ZERO,
+        }
+    }
+
     /// The line that runs this episode again. What its seed decides is not repeated in it.
     pub fn replay(&self) -> String {
+        if let Some(line) = &self.companion {
+            return line.clone();
+        }
         if let Some(upgrade) = &self.upgrade {
             let arguments = if upgrade.no_fast_path {
                 " ARGS=--no-fast-path"
@@ -278,6 +314,7 @@ impl Settings {
         let (after, keep) = match rng.below(4) {
             // The two versions must send each other snapshots.
             _ if self.upgrade.is_some() => (Some(40), Some(8)),
+            _ if self.is_large() => (None, None),
             0 => (None, None),
             1 => (Some(500), Some(50)),
             2 => (Some(120), Some(20)),

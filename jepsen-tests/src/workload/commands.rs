@@ -22,7 +22,7 @@ use crate::workload::rest::{PAGE_MAX, seen};
 /// Clients of this workload.
 pub const CLIENTS: u32 = 10;
 /// The agent that is called, as the nodes know it.
-pub const AGENT: &str = "ask";
+pub const AGENT: &str = "model";
 
 /// The nodes' configuration for it. Attempts are short and many, so that faults meet some of them
 /// and all commands end soon after the faults.

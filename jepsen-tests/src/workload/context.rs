@@ -40,6 +40,8 @@ pub struct Context {
     pub phase: watch::Receiver<Phase>,
     /// How many commands the clients of that workload make together.
     pub commands: u64,
+    /// See [`Settings::rest`](crate::run::settings::Settings::rest).
+    pub rest: Duration,
     pub changes: changes::Board,
     pub members: members::Board,
     pub quota: quota::Board,
@@ -77,6 +79,7 @@ impl Context {
             channels,
             phase,
             commands: 0,
+            rest: Duration::ZERO,
             changes: changes::Board::default(),
             members: members::Board::default(),
             quota: quota::Board::default(),

@@ -94,6 +94,8 @@ pub struct WorldOptions {
     pub extra: String,
     /// See [`ClusterOptions::cluster_keys`].
     pub cluster_keys: String,
+    /// See [`ClusterOptions::auth_keys`].
+    pub auth_keys: String,
     /// See [`ClusterOptions::secure`].
     pub secure: bool,
     pub environment: Vec<(String, String)>,
@@ -117,6 +119,7 @@ impl WorldOptions {
             raft: RaftOptions::default(),
             extra: String::new(),
             cluster_keys: String::new(),
+            auth_keys: String::new(),
             secure: false,
             environment: Vec::new(),
         }
@@ -247,6 +250,7 @@ impl World {
             environment: options.environment,
             extra,
             cluster_keys: options.cluster_keys,
+            auth_keys: options.auth_keys,
             places,
             secure: options.secure,
             directory_prefix: "cluster-".to_owned(),

@@ -4,15 +4,18 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use accord_jepsen::cli::{Binary, NODES_MAX, SAY, rate};
+use accord_jepsen::cli::{Binary, NODES_MAX, SAY, rate, run_episode};
 use accord_jepsen::run::Verdict;
+use accord_jepsen::workload::names;
 use accord_load::community::figures::Figures;
 use accord_load::community::model::Client;
-use accord_load::community::{self, Error, Neighbor, Program, Settings, Step, table};
+use accord_load::community::{self, Error, Neighbor, Program, Settings, Step, faults, table};
 use clap::builder::{PossibleValuesParser, RangedU64ValueParser};
 use clap::{Args, ValueEnum};
 
 const ALL: &str = "all";
+/// The visits for each post of the community, in a run with faults.
+const VISITS_PER_POST: f64 = 0.05;
 
 #[derive(Debug, Args)]
 pub struct Community {
@@ -25,6 +28,16 @@ pub struct Community {
     /// Also measure the community while a backend follows it through a durable subscription
     #[arg(long)]
     subscription: bool,
+    /// Restrict the tested program's servers to members, and let this many users join and leave one each second
+    #[arg(long, value_name = "RATE", value_parser = rate)]
+    visitors: Option<f64>,
+    /// Instead of the measurements, run the community for this long in an episode of the fault tests, with visitors
+    #[arg(long, value_name = "TIME", value_parser = names::duration)]
+    #[arg(conflicts_with_all = ["steps", "neighbor", "subscription", "nodes", "base", "json"])]
+    faults: Option<Duration>,
+    /// Posts per second of the fault tests' own clients
+    #[arg(long, default_value_t = 30.0, value_parser = rate, requires = "faults")]
+    checked_rate: f64,
     /// A neighbor's load, as a multiple of its share
     #[arg(long, default_value_t = 10, value_parser = up_to(1_000))]
     times: usize,
@@ -73,8 +86,13 @@ pub struct Community {
 
 pub async fn perform(options: Community) -> Result<Verdict, String> {
     accord_os::process::raise_open_files();
-    let json = options.json.clone();
+    let (json, faults, checked_rate) = (options.json.clone(), options.faults, options.checked_rate);
     let settings = options.settings().map_err(|error| error.to_string())?;
+    if let Some(time) = faults {
+        let load = faults::Load::new(&settings, SAY).await;
+        let mut load = load.map_err(|error| error.to_string())?;
+        return run_episode(&faults::episode(&settings, time, checked_rate), Some(&mut load)).await;
+    }
     let mut figures = Figures::default();
     let outcome = Box::pin(community::run(&settings, &mut figures, &|line| {
         eprintln!("{line}")
@@ -92,7 +110,7 @@ pub async fn perform(options: Community) -> Result<Verdict, String> {
         .iter()
         .chain(subscribed)
         .map(|period| &period.seen);
-    let mut all = alone.chain(figures.neighbors.iter().map(|run| &run.beside));
+    let mut all = alone.chain(&figures.visitors).chain(figures.neighbors.iter().map(|run| &run.beside));
     match all.any(|seen| seen.error_count() + seen.lost_subscriptions > 0) {
         true => Ok(Verdict::Failed),
         false => Ok(Verdict::Passed),
@@ -120,6 +138,12 @@ impl Community {
         if self.subscription && !self.steps.contains(&Step::Community) {
             return Err("--subscription needs the step community".into());
         }
+        if self.visitors.is_some() && !self.steps.contains(&Step::Community) {
+            return Err("--visitors needs the step community".into());
+        }
+        if self.users < 2 * self.servers {
+            return Err("each server needs at least two users: raise --users, or lower --servers".into());
+        }
         let is_wanted = |kind: &&Neighbor| {
             self.neighbor
                 .iter()
@@ -134,10 +158,12 @@ impl Community {
             tested: Program {
                 binary: self.binary.found()?,
                 client: self.client,
+visits_per_second: self.visitors.or(self.faults.map(|_| self.rate * VISITS_PER_POST)),
             },
             base: self.base.map(|binary| Program {
                 binary,
                 client: self.base_client,
+visits_per_second: None,
             }),
             generator: std::env::current_exe()?,
             steps: self.steps,

@@ -19,7 +19,7 @@ use super::model::{Action, Client};
 use super::neighbor::{self, Neighbor};
 use super::site::{Person, Site};
 use super::tally::Tally;
-use super::{Error, habits, pause};
+use super::{Error, habits, pause, visitors};
 use crate::tls::Trust;
 
 /// The users who connect at a time, outside a storm.
@@ -40,6 +40,8 @@ pub enum Role {
     Idle,
     /// Each user in turn closes all connections, and connects again.
     Newcomers,
+    /// Each user in turn enters a server, and leaves it again.
+    Visitors,
     Neighbor(Neighbor),
 }
 
@@ -109,6 +111,7 @@ impl Crowd {
             let browser = Browser::start(person, setup.client, Rng::new(rng.next_u64()), &shared);
             match setup.role {
                 Role::Community(_) => habits::open_channels(&browser, &mut rng),
+                Role::Visitors => browser.act(0, Action::Show),
                 _ => (0..browser.person.channels.len())
                     .for_each(|index| browser.act(index, Action::Open)),
             }
@@ -140,6 +143,7 @@ impl Crowd {
                 habits::run(&self, rate * self.browsers.len() as f64, rng).await
             }
             Role::Idle => {}
+            Role::Visitors => visitors::run(&self).await,
             Role::Newcomers => {
                 let reconnect = |browser: &Rc<Browser>| {
                     if browser.is_ready() {

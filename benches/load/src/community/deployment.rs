@@ -2,33 +2,22 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use accord_jepsen::{Cluster, ClusterOptions, Rng};
-use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
-use ring::{digest, hmac};
+use accord_jepsen::{Cluster, ClusterOptions};
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::Error;
-use super::site::{Line, Person, Site};
-use super::webhook::Webhook;
+use super::backend::{AUTH_KEYS, Application, Backend, new_secret};
+use super::site::Site;
 use crate::channels::usage::{Memory, cpu_time, metric};
 use crate::http::Request;
-use crate::tls::Trust;
-
-/// Longer than any run, so that no client renews its token.
-const TOKEN_LIFE: Duration = Duration::from_secs(86_400);
-const WEBHOOK_SECRET_VARIABLE: &str = "COMMUNITY_WEBHOOK_SECRET";
 
 pub struct Deployment {
-    pub site: Site,
-    /// A line to each node, with the API key of the application's backend.
-    pub backend: Vec<Line>,
+    pub backend: Backend,
     cluster: Cluster,
-    signing_key: hmac::Key,
-    people: u32,
-    _webhook: Webhook,
+    _application: Application,
     _secrets: TempDir,
 }
 
@@ -42,70 +31,35 @@ pub struct NodeUsage {
 
 impl Deployment {
     pub async fn start(binary: &Path, nodes: u64) -> Result<Self, Error> {
-        let (secrets, webhook) = (tempfile::tempdir()?, Webhook::start().await?);
-        let mut rng = Rng::fresh();
-        let [secret, key, webhook_secret] = [(); 3].map(|()| HEXLOWER.encode(&rng.bytes(24)));
-        let (key, tls) = (format!("acc_{key}"), secrets.path().join("tls"));
+        let (secrets, application) = (tempfile::tempdir()?, Application::start().await?);
+        let (secret, tls) = (new_secret(), secrets.path().join("tls"));
         std::fs::write(secrets.path().join("token.secret"), &secret)?;
         let cluster = Cluster::prepare(ClusterOptions {
             binary: Some(binary.to_owned()),
             directory_prefix: format!("accord-run-{}-", std::process::id()),
-            extra: sections(secrets.path(), &key, &webhook),
-            environment: vec![(WEBHOOK_SECRET_VARIABLE.to_owned(), webhook_secret.clone())],
+            extra: sections(secrets.path()) + &application.sections(),
+            environment: vec![application.variable()],
             trust: Some(tls.join("ca.pem")),
             anonymous_manage: false,
             ..ClusterOptions::new(nodes)
         })?;
-        create_certificates(&cluster, &tls, &webhook_secret)?;
+        create_certificates(&cluster, &tls, &application)?;
         for node in cluster.ids() {
             cluster.start_node(node)?;
         }
         cluster.wait_all_ready().await?;
-        let site = Site {
-            nodes: cluster
-                .ids()
-                .into_iter()
-                .map(|node| cluster.api_addr(node))
-                .collect(),
-            ca_file: tls.join("ca.pem"),
-        };
-        let backend = Person {
-            number: 0,
-            name: "backend".to_owned(),
-            token: key,
-            channels: Vec::new(),
-        };
-        let trust = Trust::read(&site.ca_file)?;
+        let site = Site::of(&cluster, tls.join("ca.pem"));
         Ok(Self {
-            backend: site
-                .nodes
-                .iter()
-                .map(|node| Line::new(&backend, *node, &trust))
-                .collect(),
-            site,
+            backend: Backend::new(&application, site, secret.as_bytes())?,
             cluster,
-            signing_key: hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
-            people: 0,
-            _webhook: webhook,
+            _application: application,
             _secrets: secrets,
         })
     }
 
-    /// Returns a new user without channels.
-    pub fn new_person(&mut self) -> Person {
-        self.people += 1;
-        let name = format!("user-{}", self.people);
-        Person {
-            number: self.people,
-            token: self.token(&name),
-            name,
-            channels: Vec::new(),
-        }
-    }
-
     pub async fn usage(&self) -> Result<Vec<NodeUsage>, Error> {
         let mut nodes = Vec::new();
-        for (node, line) in self.cluster.ids().into_iter().zip(&self.backend) {
+        for (node, line) in self.cluster.ids().into_iter().zip(&self.backend.lines) {
             let pid = self
                 .cluster
                 .pid(node)
@@ -124,41 +78,19 @@ impl Deployment {
         }
         Ok(nodes)
     }
-
-    fn token(&self, name: &str) -> String {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "a token's times are wall-clock times"
-        )]
-        let now = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
-        let claims = json!({
-            "sub": name,
-            "name": format!("Name of {name}"),
-            "iat": now.as_secs(),
-            "exp": (now + TOKEN_LIFE).as_secs(),
-        });
-        let parts = [json!({ "alg": "HS256", "typ": "JWT" }), claims];
-        let signed = parts
-            .map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()))
-            .join(".");
-        let signature = hmac::sign(&self.signing_key, signed.as_bytes());
-        format!("{signed}.{}", BASE64URL_NOPAD.encode(signature.as_ref()))
-    }
 }
 
 fn create_certificates(
     cluster: &Cluster,
     directory: &Path,
-    webhook_secret: &str,
+    application: &Application,
 ) -> Result<(), Error> {
     let output = Command::new(cluster.binary())
         .args(["cert", "new", "--config"])
         .arg(cluster.config_path(1))
         .arg("--out")
         .arg(directory)
-        .env(WEBHOOK_SECRET_VARIABLE, webhook_secret)
+        .envs([application.variable()])
         .output()?;
     match output.status.success() {
         true => Ok(()),
@@ -170,7 +102,7 @@ fn create_certificates(
     }
 }
 
-fn sections(secrets: &Path, key: &str, webhook: &Webhook) -> String {
+fn sections(secrets: &Path) -> String {
     // A JSON string is also a TOML string.
     let [secret, cert, cert_key, ca] = [
         "token.secret",
@@ -179,28 +111,12 @@ fn sections(secrets: &Path, key: &str, webhook: &Webhook) -> String {
         "tls/ca.pem",
     ]
     .map(|name| json!(secrets.join(name).to_string_lossy()));
-    let key_hash = HEXLOWER.encode(digest::digest(&digest::SHA256, key.as_bytes()).as_ref());
-    let webhook = webhook.address;
     format!(
         r#"
 [auth]
 anonymous = "none"
-authenticated = "write"
-writers_create = true
-name_claim = "name"
 hmac_secret_file = {secret}
-
-[[api_key]]
-name = "backend"
-sha256 = "{key_hash}"
-allow = ["read", "write", "manage", "impersonate"]
-
-[[agent]]
-name = "ask"
-kind = "webhook"
-url = "http://{webhook}/"
-secret_env = "{WEBHOOK_SECRET_VARIABLE}"
-
+{AUTH_KEYS}
 [tls]
 cert_file = {cert}
 key_file = {cert_key}

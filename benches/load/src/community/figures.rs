@@ -11,6 +11,8 @@ pub struct Figures {
     pub seed: u64,
     /// The community on the program under test, for each size of the cluster.
     pub community: Vec<Period>,
+    /// The visitors during each of those periods, if there are any.
+    pub visitors: Vec<Summary>,
     pub base_community: Option<Period>,
     pub subscription: Option<Subscribed>,
     pub neighbors: Vec<Beside>,

@@ -2,11 +2,14 @@
 //!
 //! `steps` has the measurements. Each starts a `deployment`, `populate`s it with a `layout`, and commands a `group` of
 //! processes. Each process is a `crowd` of `browser`s, which run the `model` user. `habits` and `neighbor` decide what
-//! the users do. Their `tally` becomes the `figures` and the `table`.
+//! the users do, and `visitors` come and go. Their `tally` becomes the `figures` and the `table`. `faults` runs the
+//! same `residents` in a cluster of the fault tests.
 
+mod backend;
 mod browser;
 pub mod crowd;
 mod deployment;
+pub mod faults;
 pub mod figures;
 mod group;
 mod habits;
@@ -14,12 +17,14 @@ mod layout;
 pub mod model;
 mod neighbor;
 mod populate;
+mod residents;
 mod site;
 mod steps;
 mod subscriber;
 pub mod table;
 pub mod tally;
 mod text;
+mod visitors;
 mod webhook;
 
 use std::path::PathBuf;
@@ -50,6 +55,8 @@ pub enum Step {
 pub struct Program {
     pub binary: PathBuf,
     pub client: Client,
+    /// If set, the servers are for members only, and visitors join and leave them.
+    pub visits_per_second: Option<f64>,
 }
 
 #[derive(Debug, Clone)]
@@ -83,11 +90,6 @@ pub async fn run(settings: &Settings, figures: &mut Figures, say: Say<'_>) -> Re
         .nodes
         .split_first()
         .ok_or("no cluster size is given")?;
-    if settings.users < 2 * settings.servers {
-        return Err(
-            "each server needs at least two users: raise --users, or lower --servers".into(),
-        );
-    }
     figures.seed = settings.seed;
     let start = |program, nodes| Box::pin(Run::start(settings, program, nodes, say));
     if settings.steps.contains(&Step::Community) {

@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use accord_jepsen::Rng;
+use accord_jepsen::run::Say;
 use futures_util::{SinkExt, StreamExt, TryStreamExt, stream};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::deployment::Deployment;
+use super::backend::Backend;
 use super::layout::{ChannelPlan, Kind, Layout};
 use super::model::{Place, kind_of};
 use super::site::{Line, Person};
 use super::{Error, pause, text};
 use crate::http::Request;
 
-const REQUESTS_IN_FLIGHT: usize = 16;
+pub const REQUESTS_IN_FLIGHT: usize = 16;
 /// The most members that the request for a new channel can name.
 const FIRST_MEMBERS_MAX: usize = 200;
 /// Below a socket's limit of unacknowledged writes.
@@ -28,9 +29,10 @@ const VALUE_BYTES: usize = 1_000;
 const VALUES_PER_TRANSACTION: usize = 50;
 
 /// Returns the layout's users, each with their channels.
-pub async fn populate(deployment: &mut Deployment, layout: &Layout) -> Result<Vec<Person>, Error> {
-    let mut people: Vec<Person> = (0..layout.users).map(|_| deployment.new_person()).collect();
-    let backend = &deployment.backend;
+pub async fn populate(backend: &mut Backend, layout: &Layout, say: Say<'_>) -> Result<Vec<Person>, Error> {
+    say(&format!("  Creating {} users in {} channels", layout.users, layout.channels.len()));
+    let mut people: Vec<Person> = (0..layout.users).map(|_| backend.new_person()).collect();
+    let backend = &backend.lines;
     let mut servers = Vec::new();
     for server in 0..layout.servers {
         let body = json!({ "name": format!("server-{}-{server}", people[0].number) });
@@ -108,7 +110,7 @@ async fn create(line: &Line, target: String, body: Value) -> Result<String, Erro
         .to_owned())
 }
 
-async fn insist(line: &Line, request: Request) -> Result<Vec<u8>, Error> {
+pub async fn insist(line: &Line, request: Request) -> Result<Vec<u8>, Error> {
     let mut attempts = 1;
     loop {
         match line.request(&request).await {

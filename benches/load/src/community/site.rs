@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use accord_jepsen::Cluster;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::client::TlsStream;
@@ -34,6 +35,8 @@ pub struct Person {
     pub name: String,
     pub token: String,
     pub channels: Vec<Place>,
+    /// The code with which a visitor enters the server of these channels.
+    pub invitation: Option<String>,
 }
 
 /// A person's way to one node.
@@ -44,6 +47,16 @@ pub struct Line {
     token: String,
     trust: Trust,
     http: http::Client,
+}
+
+impl Site {
+    pub fn of(cluster: &Cluster, ca_file: PathBuf) -> Self {
+        let nodes = cluster.ids().into_iter().map(|node| cluster.api_addr(node));
+        Self {
+            nodes: nodes.collect(),
+            ca_file,
+        }
+    }
 }
 
 impl Line {

@@ -12,6 +12,7 @@ use super::group::Group;
 use super::layout::Layout;
 use super::neighbor::{Neighbor, STORM_TEAM};
 use super::populate::populate;
+use super::residents::Residents;
 use super::site::Site;
 use super::subscriber::Subscriber;
 use super::{Error, Program, Settings, pause};
@@ -50,28 +51,22 @@ impl<'a> Run<'a> {
     /// Measures the community alone. The main run also measures it beside the subscription and each neighbor.
     /// Adds each result when it is complete.
     pub async fn community(mut self, is_main: bool, figures: &mut Figures) -> Result<(), Error> {
-        let Settings {
-            users,
-            servers,
-            posts_per_second,
-            ..
-        } = *self.settings;
-        let role = Role::Community(posts_per_second / users as f64);
-        let mut community = self.group(&Layout::community(users, servers), role).await?;
-        community.perform(Command::Connect).await?;
-        community.perform(Command::Begin).await?;
+        let starting = Residents::start(self.settings, self.program, &mut self.deployment.backend, self.say);
+        let mut residents = Box::pin(starting).await?;
         pause(self.settings.settle).await;
-        figures.community.push(self.measure(&mut community).await?);
+        residents.report_visitors().await?;
+        figures.community.push(self.measure(&mut residents.users).await?);
+        figures.visitors.extend(residents.report_visitors().await?);
         if !is_main {
             return Ok(());
         }
         if self.settings.has_subscription {
-            figures.subscription = Some(self.subscribed(&mut community).await?);
+            figures.subscription = Some(self.subscribed(&mut residents.users).await?);
         }
         for kind in &self.settings.neighbors {
             figures
                 .neighbors
-                .push(self.beside(&mut community, *kind).await?);
+                .push(self.beside(&mut residents.users, *kind).await?);
         }
         Ok(())
     }
@@ -79,7 +74,7 @@ impl<'a> Run<'a> {
     /// Measures a period with a subscription, and then another one without it.
     async fn subscribed(&self, community: &mut Group) -> Result<Subscribed, Error> {
         (self.say)("Subscription");
-        let subscriber = Subscriber::subscribe(&self.deployment.backend).await?;
+        let subscriber = Subscriber::subscribe(&self.deployment.backend.lines).await?;
         let measuring = async {
             pause(self.settings.settle).await;
             subscriber.take_events();
@@ -161,13 +156,8 @@ impl<'a> Run<'a> {
     }
 
     async fn group(&mut self, layout: &Layout, role: Role) -> Result<Group, Error> {
-        (self.say)(&format!(
-            "  Creating {} users in {} channels",
-            layout.users,
-            layout.channels.len()
-        ));
-        let people = populate(&mut self.deployment, layout).await?;
-        let Site { mut nodes, ca_file } = self.deployment.site.clone();
+        let people = populate(&mut self.deployment.backend, layout, self.say).await?;
+        let Site { mut nodes, ca_file } = self.deployment.backend.site.clone();
         if matches!(
             role,
             Role::Idle | Role::Newcomers | Role::Neighbor(Neighbor::Connections)

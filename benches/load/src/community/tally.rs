@@ -34,6 +34,10 @@ pub enum Operation {
     Readiness,
     Creation,
     Download,
+    /// Accepting an invitation to a server.
+    Accept,
+    /// Leaving a server.
+    Leave,
 }
 
 impl Operation {

@@ -104,14 +104,15 @@ fn every_neighbor_runs_beside_the_community() {
 }
 
 #[test]
-fn a_subscription_follows_the_community() {
-    let arguments = "--binary PROGRAM --steps community --subscription --seconds 3 --settle 0";
+fn a_subscription_follows_the_community_and_its_visitors() {
+    let arguments = "--binary PROGRAM --steps community --subscription --visitors 1 --seconds 3 --settle 0";
     let Some((tables, figures)) = run(arguments) else {
         return;
     };
     assert!(tables.contains("subscribed / before"), "{tables}");
     let run = &figures["subscription"];
     assert!(run["events"].as_u64().unwrap() > 0, "{run}");
+    assert!(count(&figures["visitors"][0], "accept") > 0, "{tables}");
 }
 
 #[test]

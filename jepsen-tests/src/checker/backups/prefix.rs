@@ -67,6 +67,8 @@ fn unchanged(seen: &Seen) -> Message {
         timestamp: seen.timestamp,
         username: seen.user.clone(),
         message: seen.body.clone(),
+        agent: seen.reply.as_ref().map(|it| it.agent.clone()),
+        reply_to: seen.reply.as_ref().and_then(|it| it.to.clone()),
         ..Message::default()
     }
 }

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::{STEP_WITHIN, folder};
+use super::{COMMAND_WITHIN, folder};
 use crate::cluster::Cluster;
 use crate::history::backups::Source;
 
@@ -46,11 +46,11 @@ pub async fn create(
 }
 
 pub async fn verify(cluster: &Cluster) -> Result<(), String> {
-    run(backup(cluster, "verify"), STEP_WITHIN).await.map(drop)
+    run(backup(cluster, "verify"), COMMAND_WITHIN).await.map(drop)
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Listing, String> {
-    parse(&run(backup(cluster, "list"), STEP_WITHIN).await?)
+    parse(&run(backup(cluster, "list"), COMMAND_WITHIN).await?)
 }
 
 /// Restores one node of `cluster`, which has not started yet.
@@ -68,7 +68,7 @@ pub async fn restore(
         Source::Backup(number) => command.args(["--backup", &number.to_string()]),
         Source::Time(time) => command.args(["--at", &rfc3339(time.unix_ms)]),
     };
-    run(command, STEP_WITHIN).await.map(drop)
+    run(command, COMMAND_WITHIN).await.map(drop)
 }
 
 fn backup(cluster: &Cluster, subcommand: &str) -> Command {

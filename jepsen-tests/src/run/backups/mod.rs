@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::ending::changes::unix_ms;
+use super::settings::Settings;
 use crate::cluster::Cluster;
 use crate::history::backups::{Attempt, Backups, Survey, Time};
 use crate::rng::Rng;
@@ -26,6 +27,8 @@ use crate::world::LOOK_MAX;
 /// The longest pause before and after each recorded time. Erasure runs every 4 s, so some increments follow one,
 /// and the others can be restored to a time.
 const PAUSE_MS_MAX: u64 = 1_000;
+/// A large episode pauses for up to a quarter of its time between two erasures.
+const PAUSE_MS_PER_REST_SECOND: u64 = 250;
 /// One command in this many is killed, within the time that a backup takes on a busy machine.
 const KILLED_EVERY: u64 = 8;
 const KILLED_WITHIN_MS: u64 = 100;
@@ -34,7 +37,9 @@ const RETRIES_UNDER_LOAD: &str = "3s";
 /// A command that waits for a paused node is killed after this time.
 const CREATE_WITHIN: Duration = Duration::from_secs(8);
 const RETRIES_AFTER_HEALING: &str = "30s";
-/// The limit on each command and each step after healing.
+/// The limit on each command after healing, and on a backup of a large cluster.
+const COMMAND_WITHIN: Duration = Duration::from_secs(180);
+/// The limit on each other step after healing.
 const STEP_WITHIN: Duration = Duration::from_secs(60);
 /// A node logs this after each erasure that removed something.
 const ERASED: &str = "erased removed text from the files";
@@ -43,6 +48,7 @@ const ERASED: &str = "erased removed text from the files";
 pub struct BackupClient<'a> {
     cluster: &'a Cluster,
     context: &'a Arc<Context>,
+    settings: &'a Settings,
     rng: Rng,
     record: Backups,
     /// The candidates for `--at`, one between each two attempts.
@@ -50,11 +56,12 @@ pub struct BackupClient<'a> {
 }
 
 impl<'a> BackupClient<'a> {
-    pub fn new(cluster: &'a Cluster, context: &'a Arc<Context>, seed: u64) -> Self {
+    pub fn new(cluster: &'a Cluster, context: &'a Arc<Context>, settings: &'a Settings) -> Self {
         Self {
             cluster,
             context,
-            rng: Rng::new(seed ^ 0xbac4),
+            settings,
+            rng: Rng::new(settings.seed ^ 0xbac4),
             record: Backups::default(),
             times: Vec::new(),
         }
@@ -65,6 +72,7 @@ impl<'a> BackupClient<'a> {
         loop {
             let within = match self.rng.below(KILLED_EVERY) {
                 0 => Duration::from_millis(self.rng.below(KILLED_WITHIN_MS)),
+                _ if self.settings.is_large() => COMMAND_WITHIN,
                 _ => CREATE_WITHIN,
             };
             let attempt = self.create(RETRIES_UNDER_LOAD, within).await;
@@ -87,7 +95,7 @@ impl<'a> BackupClient<'a> {
     /// Takes the last backup, and reads the cluster. Call it when nothing changes any more.
     pub async fn take_last(&mut self) {
         self.survey().await;
-        self.record.last = Some(self.create(RETRIES_AFTER_HEALING, STEP_WITHIN).await);
+        self.record.last = Some(self.create(RETRIES_AFTER_HEALING, COMMAND_WITHIN).await);
         match Box::pin(contents::read(self.context, &[], &[])).await {
             Ok(contents) => self.record.original = Some(contents),
             Err(error) => self.record.errors.push(format!("the original: {error}")),
@@ -127,7 +135,8 @@ impl<'a> BackupClient<'a> {
     }
 
     async fn pause(&mut self) {
-        moment(Duration::from_millis(self.rng.below(PAUSE_MS_MAX))).await;
+        let pause_ms_max = PAUSE_MS_MAX.max(self.settings.rest().as_secs() * PAUSE_MS_PER_REST_SECOND);
+        moment(Duration::from_millis(self.rng.below(pause_ms_max))).await;
     }
 }
 

@@ -19,11 +19,12 @@ use crate::workload::workers::keeper;
 /// The sizes of restored clusters. With four or five nodes, some have no replica of a channel.
 const SIZES: [u64; 5] = [1, 2, 3, 4, 5];
 /// For each such period of load, one backup and one time are restored. Each restore takes a few seconds.
+/// That of a large cluster takes minutes, so it gets only one of each.
 const LOAD_PER_RESTORE: Duration = Duration::from_secs(10);
 
 impl BackupClient<'_> {
     /// Needs only the files, so the original nodes may be dead.
-    pub async fn restore(mut self, load: Duration, say: Say<'_>) -> (Backups, Vec<Restore>) {
+    pub async fn restore(mut self, say: Say<'_>) -> (Backups, Vec<Restore>) {
         if let Err(error) = command::verify(self.cluster).await {
             self.record.errors.push(format!("verify: {error}"));
         }
@@ -35,7 +36,7 @@ impl BackupClient<'_> {
         let mut sizes = SIZES.to_vec();
         sizes.retain(|size| *size != self.context.nodes().len() as u64);
         let mut restores = Vec::new();
-        for source in self.choose_sources(&listing, load) {
+        for source in self.choose_sources(&listing) {
             // The first restore has several replicas to compare.
             let nodes = *self.rng.pick(&sizes[usize::from(restores.is_empty())..]);
             say(&format!("restoring {source} on {nodes} nodes"));
@@ -50,8 +51,11 @@ impl BackupClient<'_> {
     }
 
     /// Chooses the last backup, some increments from under load, and some of the times that `listing` offers.
-    fn choose_sources(&mut self, listing: &Listing, load: Duration) -> Vec<Source> {
-        let count = load.as_secs().div_ceil(LOAD_PER_RESTORE.as_secs()).max(1);
+    fn choose_sources(&mut self, listing: &Listing) -> Vec<Source> {
+        let count = match self.settings.is_large() {
+            true => 1,
+            false => self.settings.time.as_secs().div_ceil(LOAD_PER_RESTORE.as_secs()).max(1),
+        };
         let numbers = self.record.attempts.iter().filter_map(Attempt::number);
         let increments = numbers.skip(1).map(Source::Backup).collect();
         let times = self.times.iter().filter(|time| {

@@ -1,14 +1,16 @@
 //! The checks that an unattended episode adds to the usual ones. Each describes the violations that it finds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::{LOOK_EVERY, STEP_WITHIN};
+use super::{LOOK_EVERY, STEP_WITHIN, repair_within};
 use crate::client::api::Api;
 use crate::client::wire::{ChannelView, ClusterView};
 use crate::history::{History, Outcome};
 use crate::nemesis::flips::reported_files;
 use crate::run::Say;
 use crate::run::ending::{READY_WITHIN, logs, membership};
+use crate::run::settings::Settings;
 use crate::run::upgrade::Failure;
 use crate::wait::{moment, wait_until};
 use crate::workload::context::Context;
@@ -22,10 +24,10 @@ const PAUSE_ENDS: &str = " INFO ready ";
 const NEVER: &str = "never";
 
 /// Checks that the quiet cluster has three verified copies of everything.
-pub async fn check_ending(world: &World, context: &Context, say: Say<'_>) {
+pub async fn check_ending(world: &World, context: &Context, settings: &Settings, say: Say<'_>) {
     let apis = world.cluster().apis(&world.cluster().ids());
     let checked = async {
-        Box::pin(scrub(&apis)).await?;
+        Box::pin(scrub(&apis, repair_within(settings))).await?;
         Box::pin(compare_copies(&apis, context)).await
     };
     match checked.await {
@@ -36,11 +38,11 @@ pub async fn check_ending(world: &World, context: &Context, say: Say<'_>) {
     }
 }
 
-async fn scrub(apis: &[Api]) -> Result<(), Failure> {
+async fn scrub(apis: &[Api], within: Duration) -> Result<(), Failure> {
     let nodes: Vec<u64> = apis.iter().map(Api::node).collect();
     let before = apis[0].cluster().await?;
     apis[0].request_scrub().await?;
-    let finished = wait_until("the requested scrub", STEP_WITHIN, || async {
+    let finished = wait_until("the requested scrub", within, || async {
         moment(LOOK_EVERY).await;
         let view = apis[0].cluster().await.map_err(|error| error.to_string())?;
         for node in &nodes {

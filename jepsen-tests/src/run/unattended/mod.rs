@@ -6,6 +6,8 @@
 //! - Flips on several nodes hit blocks that hold one channel each, and a different channel on each node.
 //! - After the death, no flip is arbitrary. A replica that has lost its vote waits for every voter (docs/adr/0012).
 //!
+//! A large episode also kills and restarts nodes, rests between its rounds, and requests the scrubs that find its flips.
+//!
 //! The episode's clients and checker cover the data. A step that fails is a breach of contract, and ends the script.
 
 mod checks;
@@ -26,8 +28,8 @@ use crate::client::wire::ClusterView;
 use crate::cluster::members::Standing;
 use crate::history::state::Kind;
 use crate::history::{Bite, FaultRecord, Nanos};
-use crate::nemesis::BIT_FLIPS;
 use crate::nemesis::flips::{ATTEMPTS_MAX, Fate, Flip, Scrubs};
+use crate::nemesis::{BIT_FLIPS, FaultKind};
 use crate::rng::Rng;
 use crate::wait::{moment, wait_until};
 use crate::workload::Workload;
@@ -56,6 +58,8 @@ pub const WORKLOADS: [Workload; 9] = [
 const REPLACE_DEAD_AFTER_MS: u64 = 6_000;
 /// The limit on each wait of the script.
 const STEP_WITHIN: Duration = Duration::from_secs(180);
+/// A large cluster moves thousands of replicas, at 40 a second.
+const LARGE_REPAIR_WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The delay with which the supervisor starts a process that has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -86,6 +90,14 @@ pub(super) fn configure(options: WorldOptions) -> WorldOptions {
     }
 }
 
+/// Returns the limit on a rejoin, a replacement or a whole scrub.
+fn repair_within(settings: &Settings) -> Duration {
+    match settings.is_large() {
+        true => LARGE_REPAIR_WITHIN,
+        false => STEP_WITHIN,
+    }
+}
+
 /// Returns one record for each step.
 pub(super) async fn run(
     world: &World,
@@ -96,6 +108,7 @@ pub(super) async fn run(
     let mut script = Script {
         world,
         context,
+        settings,
         say,
         rng: Rng::new(settings.seed ^ 0xf11b),
         flipped: BTreeSet::new(),
@@ -132,6 +145,7 @@ async fn supervise(world: &World) -> Result<Infallible, Failure> {
 struct Script<'a> {
     world: &'a World,
     context: &'a Arc<Context>,
+    settings: &'a Settings,
     say: Say<'a>,
     rng: Rng,
     /// The nodes and names of all flipped files.
@@ -149,6 +163,7 @@ impl Script<'_> {
         for round in both {
             self.prove(round, &text).await?;
         }
+        self.restart_if_large().await?;
         self.rounds_until(began + time / 3, &both, &text).await?;
         Box::pin(self.wipe_disk()).await?;
         self.rounds_until(began + time * 2 / 3, &both, &text)
@@ -167,7 +182,25 @@ impl Script<'_> {
         while Instant::now() < end {
             let round = *self.rng.pick(rounds);
             Box::pin(self.round(round, text)).await?;
+            self.restart_if_large().await?;
         }
+        Ok(())
+    }
+
+    /// Kills a node between two rests, and starts it again.
+    async fn restart_if_large(&mut self) -> Result<(), Failure> {
+        if !self.settings.is_large() {
+            return Ok(());
+        }
+        moment(self.settings.rest()).await;
+        let (node, began) = (*self.rng.pick(&self.world.cluster().ids()), self.context.clock.now());
+        self.world.hold_down(node)?;
+        moment(RESTART_DELAY).await;
+        self.world.let_up(node)?;
+        Box::pin(self.wait_intact()).await?;
+        let (detail, evidence) = (format!("node {node} was killed"), "it is ready again".to_owned());
+        self.record(FaultKind::Kill.name(), detail, vec![node], began, Bite::Yes { evidence });
+        moment(self.settings.rest()).await;
         Ok(())
     }
 
@@ -241,9 +274,14 @@ impl Script<'_> {
         if flips.is_empty() {
             return Ok(0);
         }
+        // A periodic scrub works only a twentieth of the time.
+        let scrubs = match self.settings.is_large() {
+            true => Scrubs::Requested,
+            false => Scrubs::Periodic,
+        };
         let follows = flips
             .iter()
-            .map(|flip| flip.follow(self.world, Scrubs::Periodic));
+            .map(|flip| flip.follow(self.world, scrubs));
         let fates: Vec<Fate> = join_all(follows)
             .await
             .into_iter()
@@ -292,7 +330,8 @@ impl Script<'_> {
         cluster.set_standing(node, Standing::Dead);
         cluster.kill(node)?;
         let api = cluster.api(cluster.ids()[0]);
-        let replaced = wait_until("the dead node's replacement", STEP_WITHIN, || async {
+        let within = repair_within(self.settings);
+        let replaced = wait_until("the dead node's replacement", within, || async {
             moment(LOOK_EVERY).await;
             for channel in &self.context.channels {
                 let view = api.channel_view(&channel.channel).await;
@@ -325,7 +364,7 @@ impl Script<'_> {
                 view.replicas_damaged == Some(0) && view.moves_pending == Some(0)
             };
             let what = format!("node {} to be ready and report no damage", api.node());
-            let intact = wait_until(&what, STEP_WITHIN, || async {
+            let intact = wait_until(&what, repair_within(self.settings), || async {
                 let ready = api
                     .get("/readyz")
                     .await

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ const CHANNEL_NAME: &str = "changes";
 const RENAME_PAUSE_MS: (u64, u64) = (1_000, 5_000);
 /// The time from a channel's creation to its deletion.
 const LIFETIME_MS: (u64, u64) = (2_000, 7_000);
-const ERASURES_PER_SECOND: f64 = 0.25;
+const ERASE_EVERY: Duration = Duration::from_secs(4);
 
 struct Manager {
     client: Client,
@@ -62,7 +63,8 @@ pub async fn erase(mut client: Client) {
     let requests = Requests::new(&context);
     let request = Request::erase();
     let mut phase = context.phase.clone();
-    let mut pace = pace(ERASURES_PER_SECOND, &mut client.rng);
+    let per_second = ERASE_EVERY.max(context.rest).as_secs_f64().recip();
+    let mut pace = pace(per_second, &mut client.rng);
     while pace.wait(&mut phase).await {
         let node = context.pick_node(&mut client.rng);
         if let Err(failure) = requests.send(node, &request).await

@@ -1,0 +1,124 @@
+//! Runs the community and its visitors in an unattended episode of the fault tests (docs/fault-tests.md).
+
+use std::time::Duration;
+
+use accord_jepsen::Cluster;
+use accord_jepsen::run::companion::Companion;
+use accord_jepsen::run::{Say, settings};
+use accord_jepsen::world::WorldOptions;
+use futures_util::future::LocalBoxFuture;
+
+use super::backend::{AUTH_KEYS, Application, Backend};
+use super::crowd::Command;
+use super::residents::Residents;
+use super::site::Site;
+use super::tally::Summary;
+use super::{Error, Settings, table};
+
+/// Errors that no fault explains: a gap or a repeat among a channel's messages, or an unreadable response.
+const VIOLATIONS: [&str; 2] = ["out of order", "malformed"];
+
+pub struct Load<'a> {
+    settings: &'a Settings,
+    application: Application,
+    residents: Option<Residents>,
+    say: Say<'a>,
+}
+
+/// Returns the settings of the episode. `rate` is that of its own clients' posts.
+pub fn episode(settings: &Settings, time: Duration, rate: f64) -> settings::Settings {
+    let Settings {
+        seed,
+        users,
+        servers,
+        posts_per_second,
+        ..
+    } = settings;
+    let visitors = settings.tested.visits_per_second.map(|it| format!(" --visitors {it}"));
+    let replay = format!(
+        "make jepsen-community SEED={seed} TIME={}s ARGS='--users {users} --servers {servers} --rate \
+         {posts_per_second}{} --checked-rate {rate}'",
+        time.as_secs(),
+        visitors.unwrap_or_default(),
+    );
+    settings::Settings {
+        time,
+        rate,
+        binary: Some(settings.tested.binary.clone()),
+        ..settings::Settings::with_companion(*seed, replay)
+    }
+}
+
+impl<'a> Load<'a> {
+    pub async fn new(settings: &'a Settings, say: Say<'a>) -> Result<Self, Error> {
+        Ok(Self {
+            settings,
+            application: Application::start().await?,
+            residents: None,
+            say,
+        })
+    }
+
+    async fn begin(&mut self, cluster: &Cluster) -> Result<(), Error> {
+        let site = Site::of(cluster, cluster.ca_file());
+        let secret = std::fs::read(cluster.token_secret_file())?;
+        let mut backend = Backend::new(&self.application, site, &secret)?;
+        let starting = Residents::start(self.settings, &self.settings.tested, &mut backend, self.say);
+        self.residents = Some(Box::pin(starting).await?);
+        Ok(())
+    }
+
+    /// Waits until every user has reconnected and caught up.
+    async fn end(&mut self) -> Result<Vec<Summary>, Error> {
+        let mut residents = self.residents.take().ok_or("it has not started")?;
+        let mut seen = vec![residents.users.perform(Command::Connect).await?];
+        seen.extend(residents.report_visitors().await?);
+        for (name, seen) in ["Community", "Visitors"].into_iter().zip(&seen) {
+            (self.say)(&table::operations_of(name, seen));
+        }
+        Ok(seen)
+    }
+}
+
+impl Companion for Load<'_> {
+    fn configure(&self, mut options: WorldOptions) -> WorldOptions {
+        options.auth_keys.push_str(AUTH_KEYS);
+        options.extra.push_str(&self.application.sections());
+        options.environment.push(self.application.variable());
+        options
+    }
+
+    fn start<'a>(&'a mut self, cluster: &'a Cluster) -> LocalBoxFuture<'a, Result<(), String>> {
+        Box::pin(async { self.begin(cluster).await.map_err(|error| error.to_string()) })
+    }
+
+    fn stop(&mut self) -> LocalBoxFuture<'_, Vec<String>> {
+        Box::pin(async {
+            match self.end().await {
+                Ok(seen) => seen.iter().flat_map(violations).collect(),
+                Err(error) => vec![format!("the community: {error}")],
+            }
+        })
+    }
+}
+
+fn violations(seen: &Summary) -> impl Iterator<Item = String> {
+    let errors = seen.errors.iter();
+    let violations = errors.filter(|(label, _)| VIOLATIONS.iter().any(|it| label.ends_with(it)));
+    violations.map(|(label, count)| format!("the community saw {count} × {label}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::community::tally::{Operation, Tally};
+
+    #[test]
+    fn a_gap_is_a_violation_and_a_refusal_is_none() {
+        let mut tally = Tally::default();
+        tally.count_error(Operation::Post, "503 unavailable");
+        tally.count_error(Operation::Delivery, "out of order");
+        let found: Vec<_> = violations(&tally.summarize()).collect();
+        assert_eq!(found, ["the community saw 1 × delivery: out of order"]);
+    }
+}
