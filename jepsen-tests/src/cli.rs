@@ -61,7 +61,10 @@ pub fn execute(program: &str, command: impl Future<Output = Result<Verdict, Stri
 }
 
 /// Runs an episode, and prints its report.
-pub async fn run_episode(settings: &Settings, companion: Option<&mut dyn Companion>) -> Result<Verdict, String> {
+pub async fn run_episode(
+    settings: &Settings,
+    companion: Option<&mut dyn Companion>,
+) -> Result<Verdict, String> {
     SAY(&format!("seed {}: {}", settings.seed, settings.replay()));
     let ended = Box::pin(episode::run_with(settings, companion, SAY)).await;
     let episode = ended.map_err(|error| format!("{error}\nagain: {}", settings.replay()))?;

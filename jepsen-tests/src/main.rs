@@ -10,7 +10,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use accord_jepsen::checker;
-use accord_jepsen::cli::{Binary, NODES_MAX, SAY, environment, execute, new_seed, rate, run_episode};
+use accord_jepsen::cli::{
+    Binary, NODES_MAX, SAY, environment, execute, new_seed, rate, run_episode,
+};
 use accord_jepsen::history::jsonl;
 use accord_jepsen::nemesis::FaultKind;
 use accord_jepsen::operator::{self, Procedure};

@@ -272,7 +272,10 @@ fn private_channels_on_a_partitioned_node() {
         "{operations:?}"
     );
     for name in ["socket_mark", "visit", "block"] {
-        assert!(operations[&format!("members_{name}")].ok > 0, "{operations:?}");
+        assert!(
+            operations[&format!("members_{name}")].ok > 0,
+            "{operations:?}"
+        );
     }
 }
 

@@ -24,7 +24,8 @@ const CHANNELS_IN_FLIGHT: usize = 16;
 /// Below a socket's limit of unacknowledged writes.
 const WRITES_IN_FLIGHT: usize = 100;
 const MESSAGE_BYTES: usize = 128;
-const FILLER: &str = "The quick review of this release looks good, and we should meet before lunch. ";
+const FILLER: &str =
+    "The quick review of this release looks good, and we should meet before lunch. ";
 /// Occurs only in the oldest message.
 const RARE_WORD: &str = "zebra";
 const FIRST_TIMESTAMP: usize = 1_700_000_000_000;
@@ -98,16 +99,24 @@ async fn measure_inbox(settings: &Settings, say: Say<'_>) -> Result<[Read; 3], F
         Read::new("a page of the plain list", page.clone(), false, move |it| {
             it.len() == count.min(LIST_PAGE)
         }),
-        Read::new("the whole plain list", page, true, move |it| it.len() == count),
-        Read::new("a page of the inbox", list + "&order=recent", false, move |it| {
-            it.len() == count.min(INBOX_PAGE) && it.iter().all(has_preview)
+        Read::new("the whole plain list", page, true, move |it| {
+            it.len() == count
         }),
+        Read::new(
+            "a page of the inbox",
+            list + "&order=recent",
+            false,
+            move |it| it.len() == count.min(INBOX_PAGE) && it.iter().all(has_preview),
+        ),
     ];
     measure(&cluster, reads, settings.period, say).await
 }
 
 async fn measure_search(settings: &Settings, say: Say<'_>) -> Result<[Read; 1], Failure> {
-    let (cluster, count) = (sleeping::start(&settings.binary).await?, settings.search_channels);
+    let (cluster, count) = (
+        sleeping::start(&settings.binary).await?,
+        settings.search_channels,
+    );
     // Consecutive timestamps are in different channels, so the search changes channels after every message.
     let messages = |channel: usize| {
         let ranks = (0..settings.messages).map(|number| number * count + channel);

@@ -45,14 +45,12 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
 
     let before = Usage::of(&cluster).await?;
     moment(settings.period).await;
-    report(&before, "at rest, without a subscription", &cluster, say)
-        .await?;
+    report(&before, "at rest, without a subscription", &cluster, say).await?;
 
     let before = Usage::of(&cluster).await?;
     succeeded(api.send("PUT", PATH, &[], "").await?)?;
     await_no_lag(&api).await?;
-    report(&before, "creating the subscription", &cluster, say)
-        .await?;
+    report(&before, "creating the subscription", &cluster, say).await?;
 
     let before = Usage::of(&cluster).await?;
     while before.at.elapsed() < settings.period {
@@ -60,8 +58,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
             return Err(format!("channel {channel} was delivered, but has not changed").into());
         }
     }
-    report(&before, "at rest, with a waiting worker", &cluster, say)
-        .await?;
+    report(&before, "at rest, with a waiting worker", &cluster, say).await?;
 
     let mut changed = channels.chunks(settings.changed);
     for (step, is_restarted) in [
@@ -165,22 +162,27 @@ async fn await_no_lag(api: &Api) -> Result<(), Failure> {
     }
 }
 
-    /// Prints a row with the usage since `before`.
-    async fn report(before: &Usage, step: &str, cluster: &Cluster, say: Say<'_>) -> Result<(), Failure> {
-        let now = Usage::of(cluster).await?;
-        let (seconds, cpu) = (
-            (now.at - before.at).as_secs_f64(),
-            now.cpu.saturating_sub(before.cpu),
-        );
-        let opened = now.opened.iter().zip(&before.opened);
-        let opened: Vec<_> = opened
-            .map(|(now, before)| (now - before).to_string())
-            .collect();
-        say(&format!(
-            "| {step} | {seconds:.1} | {:.2} | {:.2} | {} |",
-            cpu.as_secs_f64(),
-            percent(cpu, seconds),
-            opened.join(", ")
-        ));
-        Ok(())
-    }
+/// Prints a row with the usage since `before`.
+async fn report(
+    before: &Usage,
+    step: &str,
+    cluster: &Cluster,
+    say: Say<'_>,
+) -> Result<(), Failure> {
+    let now = Usage::of(cluster).await?;
+    let (seconds, cpu) = (
+        (now.at - before.at).as_secs_f64(),
+        now.cpu.saturating_sub(before.cpu),
+    );
+    let opened = now.opened.iter().zip(&before.opened);
+    let opened: Vec<_> = opened
+        .map(|(now, before)| (now - before).to_string())
+        .collect();
+    say(&format!(
+        "| {step} | {seconds:.1} | {:.2} | {:.2} | {} |",
+        cpu.as_secs_f64(),
+        percent(cpu, seconds),
+        opened.join(", ")
+    ));
+    Ok(())
+}

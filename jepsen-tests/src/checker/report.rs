@@ -270,7 +270,9 @@ impl Property {
             Property::P27 => {
                 "backups verify and restore, and a restored channel takes writes in a new era"
             }
-            Property::P28 => "a private channel admits no outsider, and no removed or blocked user after 5 s",
+            Property::P28 => {
+                "a private channel admits no outsider, and no removed or blocked user after 5 s"
+            }
             Property::P29 => "a member is admitted, and linearizable lists show the members",
             Property::P30 => "a read mark is never lost, moved back or invented",
             Property::P31 => "after healing all nodes and `me` sockets show the same lists",
@@ -303,7 +305,9 @@ impl Property {
             }
             Property::P51 => "a pull that begins after a deletion does not get the text",
             Property::P52 => "after healing a subscription's lag falls to 0",
-            Property::P53 => "a server admits exactly its members, and an invitation keeps its limit",
+            Property::P53 => {
+                "a server admits exactly its members, and an invitation keeps its limit"
+            }
             Property::P54 => "an external id names one server or channel",
             Property::P55 => "after healing the inbox and a search of the server equal fresh reads",
         }

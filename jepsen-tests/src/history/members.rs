@@ -77,23 +77,46 @@ pub enum Action {
         items: Items,
     },
     /// The user becomes a member of the server. `invitation` is the id of one that has a limit.
-    Join { invitation: Option<String> },
+    Join {
+        invitation: Option<String>,
+    },
     /// The user leaves the server, or is removed from it.
     Leave,
-    ListServerMembers { users: BTreeSet<String> },
+    ListServerMembers {
+        users: BTreeSet<String>,
+    },
     /// A read of the server's public channel with the user's token. The node has caught up since `invoked`.
     Visit,
-    Invite { invitation: String, uses_max: u64 },
+    Invite {
+        invitation: String,
+        uses_max: u64,
+    },
     /// `uses` is absent if the list lacks the invitation.
-    ListUses { invitation: String, uses: Option<u64> },
+    ListUses {
+        invitation: String,
+        uses: Option<u64>,
+    },
     /// The other user of this direct conversation blocks the user.
-    Block { channel: String },
-    Unblock { channel: String },
-    ListBlocks { channel: String, is_blocked: bool },
+    Block {
+        channel: String,
+    },
+    Unblock {
+        channel: String,
+    },
+    ListBlocks {
+        channel: String,
+        is_blocked: bool,
+    },
     /// The creation of a server or channel returns this id.
-    Create { external_id: String, id: String },
+    Create {
+        external_id: String,
+        id: String,
+    },
     /// A list with `?external_id=`.
-    Find { external_id: String, ids: Vec<String> },
+    Find {
+        external_id: String,
+        ids: Vec<String>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,7 +249,7 @@ impl Action {
     pub fn guarded_channel(&self) -> Option<&str> {
         match self {
             Self::Post { channel }
-| Self::Delete { channel }
+            | Self::Delete { channel }
             | Self::Mark { channel, .. }
             | Self::SocketMark { channel, .. }
             | Self::Read { channel, .. }
@@ -236,7 +259,18 @@ impl Action {
             | Self::Remove { .. }
             | Self::ListMembers { .. }
             | Self::ListChannels { .. }
-            | Self::ListOwn { .. } | Self::Join { .. } | Self::Leave | Self::ListServerMembers { .. } | Self::Visit | Self::Invite { .. } | Self::ListUses { .. } | Self::Block { .. } | Self::Unblock { .. } | Self::ListBlocks { .. } | Self::Create { .. } | Self::Find { .. } => None,
+            | Self::ListOwn { .. }
+            | Self::Join { .. }
+            | Self::Leave
+            | Self::ListServerMembers { .. }
+            | Self::Visit
+            | Self::Invite { .. }
+            | Self::ListUses { .. }
+            | Self::Block { .. }
+            | Self::Unblock { .. }
+            | Self::ListBlocks { .. }
+            | Self::Create { .. }
+            | Self::Find { .. } => None,
         }
     }
 }

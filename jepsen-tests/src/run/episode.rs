@@ -84,7 +84,11 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<Episode, RunError>
 }
 
 /// Like [`run`], beside the load of another program.
-pub async fn run_with(settings: &Settings, mut companion: Option<&mut dyn Companion>, say: Say<'_>) -> Result<Episode, RunError> {
+pub async fn run_with(
+    settings: &Settings,
+    mut companion: Option<&mut dyn Companion>,
+    say: Say<'_>,
+) -> Result<Episode, RunError> {
     // Before the nodes, which are given its address, and until they have ended.
     let endpoint = match settings.has_commands() {
         true => Some(start_endpoint(settings).await?),

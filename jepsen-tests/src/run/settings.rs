@@ -155,7 +155,11 @@ impl Settings {
 
     /// An unattended episode with tokens, backups, agents and subscriptions, beside another program's load.
     pub fn with_companion(seed: u64, replay: String) -> Self {
-        let further = [Workload::Commands, Workload::Workers, Workload::Subscriptions];
+        let further = [
+            Workload::Commands,
+            Workload::Workers,
+            Workload::Subscriptions,
+        ];
         Self {
             workloads: unattended::WORKLOADS.into_iter().chain(further).collect(),
             // They end with the load.

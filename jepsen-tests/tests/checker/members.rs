@@ -289,7 +289,13 @@ pub(super) fn ended(outcome: Outcome, entry: Entry) -> Entry {
     Entry { outcome, ..entry }
 }
 
-pub(super) fn refused(user: &str, second: u64, action: Action, status: u16, problem: &str) -> Entry {
+pub(super) fn refused(
+    user: &str,
+    second: u64,
+    action: Action,
+    status: u16,
+    problem: &str,
+) -> Entry {
     let (problem, detail) = (problem.to_owned(), String::new());
     Entry {
         refusal: Some(Refusal {

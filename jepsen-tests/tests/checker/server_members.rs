@@ -10,7 +10,8 @@ use accord_jepsen::history::{History, jsonl};
 use accord_jepsen::workload::members::{MANAGER, SEARCHED};
 
 use super::members::{
-    self, CHANNEL, FORMER, MEMBER, OUTSIDER, add, channels, ended, hidden, ok, read, refused, unchecked,
+    self, CHANNEL, FORMER, MEMBER, OUTSIDER, add, channels, ended, hidden, ok, read, refused,
+    unchecked,
 };
 
 /// Has two uses, of which `GUEST` takes one at 3 s.
@@ -45,11 +46,24 @@ fn a_removal_from_the_server_ends_its_channels_and_joining_revives_none() {
     expect([left(), served(25)], &[]);
     expect([left(), served(27)], &[P28]);
     expect([left(), back(), served(27)], &[P28]);
-    expect([left(), back(), ok(MEMBER, 23, channels(false, true))], &[P29]);
+    expect(
+        [left(), back(), ok(MEMBER, 23, channels(false, true))],
+        &[P29],
+    );
     expect([left(), back(), hidden(MEMBER, 27, read(None))], &[]);
     expect([left(), back(), ok(MEMBER, 23, add()), served(27)], &[]);
-    expect([ended(Info, left()), served(27), hidden(MEMBER, 28, read(None))], &[]);
-    expect([ended(Fail, left()), hidden(MEMBER, 28, read(None))], &[P29]);
+    expect(
+        [
+            ended(Info, left()),
+            served(27),
+            hidden(MEMBER, 28, read(None)),
+        ],
+        &[],
+    );
+    expect(
+        [ended(Fail, left()), hidden(MEMBER, 28, read(None))],
+        &[P29],
+    );
 }
 
 #[test]
@@ -73,7 +87,14 @@ fn the_list_of_server_members_shows_the_acknowledged_changes() {
     expect([listed(&[GUEST])], &[]);
     expect([listed(&[])], &[P53]);
     expect([ok(GUEST, 20, Leave), listed(&[GUEST])], &[P53]);
-    expect([used_up("late"), ok("second", 5, accept()), listed(&[GUEST, "second", "late"])], &[P53]);
+    expect(
+        [
+            used_up("late"),
+            ok("second", 5, accept()),
+            listed(&[GUEST, "second", "late"]),
+        ],
+        &[P53],
+    );
 }
 
 #[test]
@@ -81,8 +102,18 @@ fn an_invitation_admits_as_many_users_as_its_limit() {
     let (second, third) = (|| ok("second", 5, accept()), || ok("third", 5, accept()));
     expect([second(), ok(GUEST, 6, accept()), used_up("third")], &[]);
     expect([second(), third()], &[P53]);
-    expect([second(), ended(Info, third()), listed(&[GUEST, "second"])], &[]);
-    expect([second(), ended(Info, third()), listed(&[GUEST, "second", "third"])], &[P53]);
+    expect(
+        [second(), ended(Info, third()), listed(&[GUEST, "second"])],
+        &[],
+    );
+    expect(
+        [
+            second(),
+            ended(Info, third()),
+            listed(&[GUEST, "second", "third"]),
+        ],
+        &[P53],
+    );
     expect([used_up("second")], &[P53]);
     expect([ended(Info, second()), used_up("third")], &[]);
     expect([ended(Info, second()), used_up("second")], &[P53]);
@@ -97,7 +128,10 @@ fn an_invitation_counts_each_user_once() {
         expect([ok(GUEST, 5, accept()), listed(wrong)], &[P53]);
     }
     expect([unknown("second"), listed(Some(1)), listed(Some(2))], &[]);
-    expect([unknown("second"), unknown("third"), listed(Some(3))], &[P53]);
+    expect(
+        [unknown("second"), unknown("third"), listed(Some(3))],
+        &[P53],
+    );
 }
 
 #[test]
@@ -106,7 +140,16 @@ fn a_block_ends_the_conversation_until_it_is_lifted() {
     let post = || Action::Post { channel: channel() };
     let lifted = || ok(BLOCKED, 20, Action::Unblock { channel: channel() });
     let banned = || refused(BLOCKED, 21, post(), 403, "banned");
-    let listed = |second, is_blocked| ok(BLOCKED, second, Action::ListBlocks { channel: channel(), is_blocked });
+    let listed = |second, is_blocked| {
+        ok(
+            BLOCKED,
+            second,
+            Action::ListBlocks {
+                channel: channel(),
+                is_blocked,
+            },
+        )
+    };
     expect([ok(BLOCKED, 15, post()), banned(), listed(11, true)], &[]);
     expect([ok(BLOCKED, 17, post())], &[P28]);
     expect([lifted(), ok(BLOCKED, 21, post()), listed(21, false)], &[]);
@@ -121,10 +164,25 @@ fn an_external_id_names_one_object() {
     expect(asked(create("x", "1")), &[]);
     expect(asked(create("y", "2")), &[]);
     expect([ok(MANAGER, 2, find(&[]))], &[]);
-    for action in [create("x", "2"), create("y", "1"), find(&[]), find(&["2"]), find(&["1", "2"])] {
+    for action in [
+        create("x", "2"),
+        create("y", "1"),
+        find(&[]),
+        find(&["2"]),
+        find(&["1", "2"]),
+    ] {
         expect(asked(action), &[P54]);
     }
-    expect([refused(MANAGER, 30, create("x", ""), 409, "external-id-taken")], &[P54]);
+    expect(
+        [refused(
+            MANAGER,
+            30,
+            create("x", ""),
+            409,
+            "external-id-taken",
+        )],
+        &[P54],
+    );
 }
 
 #[test]
@@ -149,7 +207,8 @@ fn the_inbox_and_a_search_equal_fresh_reads() {
         let snapshot = history.members_snapshot.as_mut().unwrap();
         // A second channel, so that the inbox has an order.
         for node in &mut snapshot.nodes {
-            node.members.insert("b".to_owned(), [MEMBER.to_owned()].into());
+            node.members
+                .insert("b".to_owned(), [MEMBER.to_owned()].into());
         }
         snapshot.overviews = Some(overviews);
         check(&history).counts.contains_key(&P55)
@@ -176,10 +235,19 @@ fn expect<const N: usize>(entries: [Entry; N], expected: &[Property]) {
 fn correct() -> History {
     let mut history = members::correct();
     let (invitation, channel) = (INVITATION.to_owned(), || CONVERSATION.to_owned());
-    history.members.extend([MEMBER, FORMER, BLOCKED].map(|user| ok(user, 0, join())));
+    history
+        .members
+        .extend([MEMBER, FORMER, BLOCKED].map(|user| ok(user, 0, join())));
     history.members.extend([
         ok(BLOCKED, 1, Action::Add { channel: channel() }),
-        ok(MANAGER, 2, Action::Invite { invitation, uses_max: 2 }),
+        ok(
+            MANAGER,
+            2,
+            Action::Invite {
+                invitation,
+                uses_max: 2,
+            },
+        ),
         ok(MANAGER, 2, create("x", "1")),
         ok(GUEST, 3, accept()),
         ok(MANAGER, 4, uses(Some(1))),
@@ -275,6 +343,9 @@ fn create(external_id: &str, id: &str) -> Action {
 }
 
 fn find(ids: &[&str]) -> Action {
-    let (external_id, ids) = ("x".to_owned(), ids.iter().map(|it| (*it).to_owned()).collect());
+    let (external_id, ids) = (
+        "x".to_owned(),
+        ids.iter().map(|it| (*it).to_owned()).collect(),
+    );
     Action::Find { external_id, ids }
 }

@@ -91,7 +91,11 @@ pub async fn perform(options: Community) -> Result<Verdict, String> {
     if let Some(time) = faults {
         let load = faults::Load::new(&settings, SAY).await;
         let mut load = load.map_err(|error| error.to_string())?;
-        return run_episode(&faults::episode(&settings, time, checked_rate), Some(&mut load)).await;
+        return run_episode(
+            &faults::episode(&settings, time, checked_rate),
+            Some(&mut load),
+        )
+        .await;
     }
     let mut figures = Figures::default();
     let outcome = Box::pin(community::run(&settings, &mut figures, &|line| {
@@ -110,7 +114,9 @@ pub async fn perform(options: Community) -> Result<Verdict, String> {
         .iter()
         .chain(subscribed)
         .map(|period| &period.seen);
-    let mut all = alone.chain(&figures.visitors).chain(figures.neighbors.iter().map(|run| &run.beside));
+    let mut all = alone
+        .chain(&figures.visitors)
+        .chain(figures.neighbors.iter().map(|run| &run.beside));
     match all.any(|seen| seen.error_count() + seen.lost_subscriptions > 0) {
         true => Ok(Verdict::Failed),
         false => Ok(Verdict::Passed),
@@ -142,7 +148,9 @@ impl Community {
             return Err("--visitors needs the step community".into());
         }
         if self.users < 2 * self.servers {
-            return Err("each server needs at least two users: raise --users, or lower --servers".into());
+            return Err(
+                "each server needs at least two users: raise --users, or lower --servers".into(),
+            );
         }
         let is_wanted = |kind: &&Neighbor| {
             self.neighbor
@@ -158,12 +166,14 @@ impl Community {
             tested: Program {
                 binary: self.binary.found()?,
                 client: self.client,
-visits_per_second: self.visitors.or(self.faults.map(|_| self.rate * VISITS_PER_POST)),
+                visits_per_second: self
+                    .visitors
+                    .or(self.faults.map(|_| self.rate * VISITS_PER_POST)),
             },
             base: self.base.map(|binary| Program {
                 binary,
                 client: self.base_client,
-visits_per_second: None,
+                visits_per_second: None,
             }),
             generator: std::env::current_exe()?,
             steps: self.steps,

@@ -47,12 +47,16 @@ impl Application {
 
     /// Returns the variable that every command needs to read the cluster file.
     pub fn variable(&self) -> (String, String) {
-        (WEBHOOK_SECRET_VARIABLE.to_owned(), self.webhook_secret.clone())
+        (
+            WEBHOOK_SECRET_VARIABLE.to_owned(),
+            self.webhook_secret.clone(),
+        )
     }
 
     /// Returns the API key and the agent, for the cluster file.
     pub fn sections(&self) -> String {
-        let key_hash = HEXLOWER.encode(digest::digest(&digest::SHA256, self.key.as_bytes()).as_ref());
+        let key_hash =
+            HEXLOWER.encode(digest::digest(&digest::SHA256, self.key.as_bytes()).as_ref());
         let webhook = self.webhook.address;
         format!(
             r#"
@@ -81,7 +85,10 @@ impl Backend {
             invitation: None,
         };
         let trust = Trust::read(&site.ca_file)?;
-        let lines = site.nodes.iter().map(|node| Line::new(&backend, *node, &trust));
+        let lines = site
+            .nodes
+            .iter()
+            .map(|node| Line::new(&backend, *node, &trust));
         Ok(Self {
             lines: lines.collect(),
             site,
@@ -99,7 +106,7 @@ impl Backend {
             token: self.token(&name),
             name,
             channels: Vec::new(),
-invitation: None,
+            invitation: None,
         }
     }
 

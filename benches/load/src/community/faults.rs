@@ -34,7 +34,10 @@ pub fn episode(settings: &Settings, time: Duration, rate: f64) -> settings::Sett
         posts_per_second,
         ..
     } = settings;
-    let visitors = settings.tested.visits_per_second.map(|it| format!(" --visitors {it}"));
+    let visitors = settings
+        .tested
+        .visits_per_second
+        .map(|it| format!(" --visitors {it}"));
     let replay = format!(
         "make jepsen-community SEED={seed} TIME={}s ARGS='--users {users} --servers {servers} --rate \
          {posts_per_second}{} --checked-rate {rate}'",
@@ -63,7 +66,8 @@ impl<'a> Load<'a> {
         let site = Site::of(cluster, cluster.ca_file());
         let secret = std::fs::read(cluster.token_secret_file())?;
         let mut backend = Backend::new(&self.application, site, &secret)?;
-        let starting = Residents::start(self.settings, &self.settings.tested, &mut backend, self.say);
+        let starting =
+            Residents::start(self.settings, &self.settings.tested, &mut backend, self.say);
         self.residents = Some(Box::pin(starting).await?);
         Ok(())
     }

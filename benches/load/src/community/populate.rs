@@ -29,8 +29,16 @@ const VALUE_BYTES: usize = 1_000;
 const VALUES_PER_TRANSACTION: usize = 50;
 
 /// Returns the layout's users, each with their channels.
-pub async fn populate(backend: &mut Backend, layout: &Layout, say: Say<'_>) -> Result<Vec<Person>, Error> {
-    say(&format!("  Creating {} users in {} channels", layout.users, layout.channels.len()));
+pub async fn populate(
+    backend: &mut Backend,
+    layout: &Layout,
+    say: Say<'_>,
+) -> Result<Vec<Person>, Error> {
+    say(&format!(
+        "  Creating {} users in {} channels",
+        layout.users,
+        layout.channels.len()
+    ));
     let mut people: Vec<Person> = (0..layout.users).map(|_| backend.new_person()).collect();
     let backend = &backend.lines;
     let mut servers = Vec::new();

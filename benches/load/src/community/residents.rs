@@ -18,7 +18,12 @@ pub struct Residents {
 
 impl Residents {
     /// Returns when all users are connected and active.
-    pub async fn start(settings: &Settings, program: &Program, backend: &mut Backend, say: Say<'_>) -> Result<Self, Error> {
+    pub async fn start(
+        settings: &Settings,
+        program: &Program,
+        backend: &mut Backend,
+        say: Say<'_>,
+    ) -> Result<Self, Error> {
         let layout = Layout::community(settings.users, settings.servers);
         let people = populate(backend, &layout, say).await?;
         let guests = match program.visits_per_second {

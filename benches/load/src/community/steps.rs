@@ -51,11 +51,18 @@ impl<'a> Run<'a> {
     /// Measures the community alone. The main run also measures it beside the subscription and each neighbor.
     /// Adds each result when it is complete.
     pub async fn community(mut self, is_main: bool, figures: &mut Figures) -> Result<(), Error> {
-        let starting = Residents::start(self.settings, self.program, &mut self.deployment.backend, self.say);
+        let starting = Residents::start(
+            self.settings,
+            self.program,
+            &mut self.deployment.backend,
+            self.say,
+        );
         let mut residents = Box::pin(starting).await?;
         pause(self.settings.settle).await;
         residents.report_visitors().await?;
-        figures.community.push(self.measure(&mut residents.users).await?);
+        figures
+            .community
+            .push(self.measure(&mut residents.users).await?);
         figures.visitors.extend(residents.report_visitors().await?);
         if !is_main {
             return Ok(());

@@ -101,7 +101,12 @@ pub fn render(figures: &Figures) -> String {
                 .map(|run| subscription(first, run)),
         );
     }
-    sections.extend(figures.visitors.iter().map(|seen| operations_of("Visitors", seen)));
+    sections.extend(
+        figures
+            .visitors
+            .iter()
+            .map(|seen| operations_of("Visitors", seen)),
+    );
     sections.extend(figures.neighbors.iter().map(neighbor));
     if !figures.neighbors.is_empty() {
         sections.push(overview(&figures.neighbors));
@@ -119,7 +124,12 @@ pub fn operations_of(name: &str, seen: &Summary) -> String {
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     for (operation, times) in &seen.operations {
         let values = [times.count as f64, times.p50_ms, times.p99_ms, times.max_ms];
-        rows.push([operation.name()].into_iter().chain(values.map(cell)).collect());
+        rows.push(
+            [operation.name()]
+                .into_iter()
+                .chain(values.map(cell))
+                .collect(),
+        );
     }
     format!("## {name}\n{}{}", align(&rows), errors("these users", seen))
 }

@@ -28,24 +28,41 @@ const RETURN_AFTER: Duration = Duration::from_secs(20);
 
 /// Restricts the servers to their `residents`, and returns enough visitors for this rate. A server gets visitors in
 /// proportion to its size.
-pub async fn invite(backend: &mut Backend, residents: &[Person], per_second: f64) -> Result<Vec<Person>, Error> {
+pub async fn invite(
+    backend: &mut Backend,
+    residents: &[Person],
+    per_second: f64,
+) -> Result<Vec<Person>, Error> {
     let count = (per_second * RETURN_AFTER.as_secs_f64()).ceil() as usize;
     let mut visitors: Vec<Person> = (0..count).map(|_| backend.new_person()).collect();
     let lines = &backend.lines;
     let path = |person: &Person| format!("/api/servers/{}", person.channels[GENERAL].server);
-    let additions = residents.iter().zip(lines.iter().cycle()).map(|(person, line)| {
-        let target = format!("{}/members/{}", path(person), person.name);
-        Box::pin(insist(line, Request::new(Method::PUT, target, None)))
-    });
+    let additions = residents
+        .iter()
+        .zip(lines.iter().cycle())
+        .map(|(person, line)| {
+            let target = format!("{}/members/{}", path(person), person.name);
+            Box::pin(insist(line, Request::new(Method::PUT, target, None)))
+        });
     let added = stream::iter(additions).buffer_unordered(REQUESTS_IN_FLIGHT);
     added.try_for_each(|_| async { Ok(()) }).await?;
-    let mut codes: BTreeMap<String, Option<String>> = residents.iter().map(|it| (path(it), None)).collect();
+    let mut codes: BTreeMap<String, Option<String>> =
+        residents.iter().map(|it| (path(it), None)).collect();
     for (path, code) in &mut codes {
-        let restrict = Request::new(Method::PATCH, path.clone(), Some(json!({"members_only": true})));
+        let restrict = Request::new(
+            Method::PATCH,
+            path.clone(),
+            Some(json!({"members_only": true})),
+        );
         insist(&lines[0], restrict).await?;
         let invite = Request::new(Method::POST, format!("{path}/invites"), Some(json!({})));
         let invitation: Value = serde_json::from_slice(&insist(&lines[0], invite).await?)?;
-        *code = Some(invitation["code"].as_str().ok_or("the invitation has no code")?.to_owned());
+        *code = Some(
+            invitation["code"]
+                .as_str()
+                .ok_or("the invitation has no code")?
+                .to_owned(),
+        );
     }
     for (number, visitor) in visitors.iter_mut().enumerate() {
         let host = &residents[number * residents.len() / count];
@@ -57,20 +74,30 @@ pub async fn invite(backend: &mut Backend, residents: &[Person], per_second: f64
 
 /// Starts visits at a fixed rate forever. A user whose previous visit has not ended misses a turn.
 pub async fn run(crowd: &Crowd) {
-    let busy: Vec<_> = crowd.browsers.iter().map(|_| Rc::new(Cell::new(false))).collect();
+    let busy: Vec<_> = crowd
+        .browsers
+        .iter()
+        .map(|_| Rc::new(Cell::new(false)))
+        .collect();
     let mut turns = crowd.browsers.iter().zip(&busy).cycle();
     let start = || {
         if let Some((browser, is_busy)) = turns.next()
             && !is_busy.replace(true)
         {
-            let (shared, browser, is_busy) = (Rc::clone(&crowd.shared), Rc::clone(browser), Rc::clone(is_busy));
+            let (shared, browser, is_busy) = (
+                Rc::clone(&crowd.shared),
+                Rc::clone(browser),
+                Rc::clone(is_busy),
+            );
             spawn_local(async move {
                 Box::pin(visit(&shared, &browser)).await;
                 is_busy.set(false);
             });
         }
     };
-    crowd.at_rate(busy.len() as f64 / RETURN_AFTER.as_secs_f64(), start).await;
+    crowd
+        .at_rate(busy.len() as f64 / RETURN_AFTER.as_secs_f64(), start)
+        .await;
 }
 
 async fn visit(shared: &Shared, browser: &Rc<Browser>) {
@@ -88,11 +115,24 @@ async fn visit(shared: &Shared, browser: &Rc<Browser>) {
     // The socket must close first, or the node would end its subscription.
     pause(STEP).await;
     // A request that is still in flight would be refused after the next one. Its timeout bounds this wait.
-    while browser.user().unfinished().any(|(it, _)| matches!(it, Operation::Membership | Operation::History)) {
+    while browser
+        .user()
+        .unfinished()
+        .any(|(it, _)| matches!(it, Operation::Membership | Operation::History))
+    {
         pause(STEP).await;
     }
-    let target = format!("/api/servers/{}/members/{}", person.channels[0].server, person.name);
-    send(shared, person, Operation::Leave, &Request::new(Method::DELETE, target, None)).await;
+    let target = format!(
+        "/api/servers/{}/members/{}",
+        person.channels[0].server, person.name
+    );
+    send(
+        shared,
+        person,
+        Operation::Leave,
+        &Request::new(Method::DELETE, target, None),
+    )
+    .await;
 }
 
 /// Tries each node in turn, because one may be down. Returns whether the request succeeded.

@@ -105,7 +105,8 @@ fn every_neighbor_runs_beside_the_community() {
 
 #[test]
 fn a_subscription_follows_the_community_and_its_visitors() {
-    let arguments = "--binary PROGRAM --steps community --subscription --visitors 1 --seconds 3 --settle 0";
+    let arguments =
+        "--binary PROGRAM --steps community --subscription --visitors 1 --seconds 3 --settle 0";
     let Some((tables, figures)) = run(arguments) else {
         return;
     };

@@ -44,7 +44,10 @@ pub(super) fn check(model: &Model<'_>, entry: &Entry, add: &mut impl FnMut(Prope
                 check_listed(user, channel, users.contains(*user), false);
             }
         }
-        Action::ListBlocks { channel, is_blocked } => check_listed(&entry.user, channel, !is_blocked, false),
+        Action::ListBlocks {
+            channel,
+            is_blocked,
+        } => check_listed(&entry.user, channel, !is_blocked, false),
         Action::ListChannels { is_stale, channels } => {
             for channel in &model.channels {
                 check_listed(&entry.user, channel, channels.contains(*channel), *is_stale);
@@ -81,7 +84,9 @@ fn property_broken_by(model: &Model<'_>, entry: &Entry, refusal: &Refusal) -> Op
             return None;
         }
         return Some(match entry.action {
-            Action::Join { .. } | Action::Leave | Action::Visit | Action::Invite { .. } => Property::P53,
+            Action::Join { .. } | Action::Leave | Action::Visit | Action::Invite { .. } => {
+                Property::P53
+            }
             Action::Create { .. } | Action::Find { .. } => Property::P54,
             _ => Property::P29,
         });

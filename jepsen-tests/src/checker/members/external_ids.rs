@@ -24,19 +24,31 @@ impl<'h> ExternalIds<'h> {
             _ => return,
         };
         for id in ids {
-            let (known, _) = *self.objects.entry(external_id).or_insert((id, entry.returned));
+            let (known, _) = *self
+                .objects
+                .entry(external_id)
+                .or_insert((id, entry.returned));
             let owner = *self.external_ids.entry(id).or_insert(external_id);
             if known != id {
-                add(Property::P54, format!("{external_id} names {known} and {id}"));
+                add(
+                    Property::P54,
+                    format!("{external_id} names {known} and {id}"),
+                );
             } else if owner != external_id {
-                add(Property::P54, format!("{id} has the ids {owner} and {external_id}"));
+                add(
+                    Property::P54,
+                    format!("{id} has the ids {owner} and {external_id}"),
+                );
             }
         }
         if let Some((known, since)) = self.objects.get(external_id.as_str())
             && ids.is_empty()
             && *since < entry.invoked
         {
-            add(Property::P54, format!("{external_id} no longer names {known}"));
+            add(
+                Property::P54,
+                format!("{external_id} no longer names {known}"),
+            );
         }
     }
 }

@@ -71,7 +71,9 @@ pub fn check(history: &History, report: &mut Report) {
             report.unchecked.push((Property::P31, why));
         }
     }
-    let with_server = REQUIRED_WITH_SERVER.into_iter().filter(|_| model.has_server_members());
+    let with_server = REQUIRED_WITH_SERVER
+        .into_iter()
+        .filter(|_| model.has_server_members());
     for (name, property) in REQUIRED.into_iter().chain(with_server) {
         let counts = report.figures.operations.get(name);
         if counts.is_none_or(|counts| counts.ok == 0) {

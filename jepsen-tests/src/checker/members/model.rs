@@ -51,8 +51,14 @@ impl<'h> Model<'h> {
             }
         }
         for ((user, _), relation) in &mut model.relations {
-            let changes = model.server.get(user).into_iter().flat_map(|it| &it.changes);
-            relation.changes.extend(changes.filter(|it| !is_addition(it)));
+            let changes = model
+                .server
+                .get(user)
+                .into_iter()
+                .flat_map(|it| &it.changes);
+            relation
+                .changes
+                .extend(changes.filter(|it| !is_addition(it)));
         }
         for posts in model.posts.values_mut() {
             posts.sort_unstable();
@@ -94,15 +100,27 @@ impl<'h> Model<'h> {
                 relation.changes.push(entry);
             }
             Action::Join { .. } | Action::Leave => {
-                self.server.entry(&entry.user).or_default().changes.push(entry);
-                if let Action::Join { invitation: Some(id) } = &entry.action {
+                self.server
+                    .entry(&entry.user)
+                    .or_default()
+                    .changes
+                    .push(entry);
+                if let Action::Join {
+                    invitation: Some(id),
+                } = &entry.action
+                {
                     self.invitations.entry(id).or_default().accepts.push(entry);
                 }
             }
-            Action::Invite { invitation, uses_max } => {
+            Action::Invite {
+                invitation,
+                uses_max,
+            } => {
                 self.invitations.entry(invitation).or_default().uses_max = *uses_max;
             }
-            Action::ListServerMembers { users } => self.listed_in_server.extend(users.iter().map(String::as_str)),
+            Action::ListServerMembers { users } => self
+                .listed_in_server
+                .extend(users.iter().map(String::as_str)),
             Action::Post { channel } => self.posts.entry(channel).or_default().push(entry.invoked),
             Action::Mark { channel, seq } => {
                 let relation = self.relations.entry(key(channel)).or_default();
@@ -174,5 +192,8 @@ impl Relation<'_> {
 }
 
 fn is_addition(entry: &Entry) -> bool {
-    matches!(entry.action, Action::Add { .. } | Action::Join { .. } | Action::Unblock { .. })
+    matches!(
+        entry.action,
+        Action::Add { .. } | Action::Join { .. } | Action::Unblock { .. }
+    )
 }

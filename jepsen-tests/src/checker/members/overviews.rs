@@ -17,11 +17,23 @@ pub(super) fn differences(snapshot: &Snapshot, overviews: &Overviews) -> Vec<Str
     };
     let mut found = Vec::new();
     for view in &overviews.views {
-        let is_member = |id: &str| state.members.get(id).is_some_and(|it| it.contains(&view.user));
-        let all = overviews.messages.iter().map(|(id, posts)| (id.as_str(), &posts[..]));
+        let is_member = |id: &str| {
+            state
+                .members
+                .get(id)
+                .is_some_and(|it| it.contains(&view.user))
+        };
+        let all = overviews
+            .messages
+            .iter()
+            .map(|(id, posts)| (id.as_str(), &posts[..]));
         let channels: Channels<'_> = all.filter(|(id, _)| is_member(id)).collect();
-        for (name, checked) in [("inbox", check_inbox(view, &channels)), ("search", check_search(view, &channels))] {
-            let describe = |what| format!("the {name} of {} on node {} {what}", view.user, view.node);
+        for (name, checked) in [
+            ("inbox", check_inbox(view, &channels)),
+            ("search", check_search(view, &channels)),
+        ] {
+            let describe =
+                |what| format!("the {name} of {} on node {} {what}", view.user, view.node);
             found.extend(checked.err().map(describe));
         }
     }
@@ -55,17 +67,29 @@ fn check_inbox(view: &Overview, channels: &Channels<'_>) -> Result<(), String> {
             return Err(format!("has {item:?}, instead of {expected:?}"));
         }
     }
-    let times = view.inbox.iter().map(|it| it.last_message.as_ref().map(|it| it.timestamp));
+    let times = view
+        .inbox
+        .iter()
+        .map(|it| it.last_message.as_ref().map(|it| it.timestamp));
     check_newest_first(times)
 }
 
 fn check_search(view: &Overview, channels: &Channels<'_>) -> Result<(), String> {
-    let all = channels.iter().flat_map(|(id, posts)| posts.iter().map(move |post| (*id, post)));
-    let mut expected: Vec<_> = all.filter(|(_, post)| post.message.contains(SEARCHED)).collect();
-    let mut found: Vec<_> = view.matches.iter().map(|it| (it.channel.as_str(), &it.post)).collect();
+    let all = channels
+        .iter()
+        .flat_map(|(id, posts)| posts.iter().map(move |post| (*id, post)));
+    let mut expected: Vec<_> = all
+        .filter(|(_, post)| post.message.contains(SEARCHED))
+        .collect();
+    let mut found: Vec<_> = view
+        .matches
+        .iter()
+        .map(|it| (it.channel.as_str(), &it.post))
+        .collect();
     expected.sort_unstable_by_key(|(id, post)| (*id, post.seq));
     found.sort_unstable_by_key(|(id, post)| (*id, post.seq));
-    let mut pairs = (0..found.len().max(expected.len())).map(|at| (found.get(at), expected.get(at)));
+    let mut pairs =
+        (0..found.len().max(expected.len())).map(|at| (found.get(at), expected.get(at)));
     if let Some((found, expected)) = pairs.find(|(found, expected)| found != expected) {
         return Err(format!("has {found:?}, instead of {expected:?}"));
     }

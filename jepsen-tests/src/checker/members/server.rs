@@ -25,7 +25,9 @@ pub(super) fn check(model: &Model<'_>, entry: &Entry, add: &mut impl FnMut(Prope
     let (from, to) = (entry.invoked, entry.returned);
     let is_excluded = |user| model.in_server(user).is_excluded(from, to);
     match &entry.action {
-        Action::Visit if is_excluded(&entry.user) => add("the public channel admitted a non-member".to_owned()),
+        Action::Visit if is_excluded(&entry.user) => {
+            add("the public channel admitted a non-member".to_owned())
+        }
         Action::Add { channel } if model.has_server_members() && is_excluded(&entry.user) => {
             add(format!("{channel} took a non-member of the server"));
         }
@@ -40,22 +42,39 @@ pub(super) fn check(model: &Model<'_>, entry: &Entry, add: &mut impl FnMut(Prope
                 }
             }
         }
-        Action::Invite { invitation, uses_max } => {
+        Action::Invite {
+            invitation,
+            uses_max,
+        } => {
             let accepts = model.invitations[invitation.as_str()].accepts.iter();
-            let admitted = users(accepts.filter(|it| it.outcome == Outcome::Ok || model.listed_in_server.contains(&*it.user)));
+            let admitted = users(accepts.filter(|it| {
+                it.outcome == Outcome::Ok || model.listed_in_server.contains(&*it.user)
+            }));
             if admitted.len() as u64 > *uses_max {
-                add(format!("{invitation} has {uses_max} uses, and admitted {admitted:?}"));
+                add(format!(
+                    "{invitation} has {uses_max} uses, and admitted {admitted:?}"
+                ));
             }
         }
-        Action::ListUses { invitation: id, uses } => {
+        Action::ListUses {
+            invitation: id,
+            uses,
+        } => {
             let Some(invitation) = model.invitations.get(id.as_str()) else {
                 return;
             };
-            let certain = invitation.accepts.iter().filter(|it| it.outcome == Outcome::Ok && it.returned < from);
+            let certain = invitation
+                .accepts
+                .iter()
+                .filter(|it| it.outcome == Outcome::Ok && it.returned < from);
             let least = users(certain).len() as u64;
-            let most = invitation.uses_max.min(invitation.possible_users(to).len() as u64);
+            let most = invitation
+                .uses_max
+                .min(invitation.possible_users(to).len() as u64);
             if uses.is_none_or(|uses| uses < least || uses > most) {
-                add(format!("{id} is listed with {uses:?} uses, instead of {least} to {most}"));
+                add(format!(
+                    "{id} is listed with {uses:?} uses, instead of {least} to {most}"
+                ));
             }
         }
         _ => {}
@@ -70,8 +89,16 @@ pub(super) fn explains(model: &Model<'_>, entry: &Entry, status: u16, problem: &
     };
     match (&entry.action, status, problem) {
         (Action::Add { .. }, 409, "not-a-member")
-        | (Action::Visit | Action::ListChannels { .. }, 403, "forbidden") => may_be_outside(entry.invoked),
-        (Action::Join { invitation: Some(id) }, 410, "invite-used-up") => {
+        | (Action::Visit | Action::ListChannels { .. }, 403, "forbidden") => {
+            may_be_outside(entry.invoked)
+        }
+        (
+            Action::Join {
+                invitation: Some(id),
+            },
+            410,
+            "invite-used-up",
+        ) => {
             let invitation = model.invitations.get(id.as_str());
             may_be_outside(entry.invoked)
                 && invitation.is_some_and(|it| {

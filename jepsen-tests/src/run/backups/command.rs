@@ -46,7 +46,9 @@ pub async fn create(
 }
 
 pub async fn verify(cluster: &Cluster) -> Result<(), String> {
-    run(backup(cluster, "verify"), COMMAND_WITHIN).await.map(drop)
+    run(backup(cluster, "verify"), COMMAND_WITHIN)
+        .await
+        .map(drop)
 }
 
 pub async fn list(cluster: &Cluster) -> Result<Listing, String> {

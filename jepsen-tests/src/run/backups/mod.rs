@@ -135,7 +135,8 @@ impl<'a> BackupClient<'a> {
     }
 
     async fn pause(&mut self) {
-        let pause_ms_max = PAUSE_MS_MAX.max(self.settings.rest().as_secs() * PAUSE_MS_PER_REST_SECOND);
+        let pause_ms_max =
+            PAUSE_MS_MAX.max(self.settings.rest().as_secs() * PAUSE_MS_PER_REST_SECOND);
         moment(Duration::from_millis(self.rng.below(pause_ms_max))).await;
     }
 }

@@ -54,7 +54,12 @@ impl BackupClient<'_> {
     fn choose_sources(&mut self, listing: &Listing) -> Vec<Source> {
         let count = match self.settings.is_large() {
             true => 1,
-            false => self.settings.time.as_secs().div_ceil(LOAD_PER_RESTORE.as_secs()).max(1),
+            false => self
+                .settings
+                .time
+                .as_secs()
+                .div_ceil(LOAD_PER_RESTORE.as_secs())
+                .max(1),
         };
         let numbers = self.record.attempts.iter().filter_map(Attempt::number);
         let increments = numbers.skip(1).map(Source::Backup).collect();

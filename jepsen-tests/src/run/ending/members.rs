@@ -16,8 +16,8 @@ use crate::history::Ending;
 use crate::history::members::{NodeState, Overview, Overviews, Snapshot};
 use crate::wait::wait_until;
 use crate::workload::context::{Context, NodeAddress};
-use crate::workload::rest::PAGE_MAX;
 use crate::workload::members::{MANAGER, Member, SEARCHED, Session, USERS};
+use crate::workload::rest::PAGE_MAX;
 
 /// The pause between two snapshots. `head` frames come only once a second.
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(250);
@@ -53,7 +53,8 @@ pub async fn look(context: &Arc<Context>, ending: &Ending) -> Option<Snapshot> {
         }
         if disagreements(&snapshot).is_empty() || Instant::now() > until {
             if context.members.has_server_members() {
-                snapshot.overviews = Some(Box::pin(read_overviews(context, &channels, within)).await);
+                snapshot.overviews =
+                    Some(Box::pin(read_overviews(context, &channels, within)).await);
             }
             return Some(snapshot);
         }
@@ -86,22 +87,34 @@ async fn read_node(
 }
 
 /// Reads the messages last, because that wakes their channels.
-async fn read_overviews(context: &Context, channels: &[ChannelRef], within: Duration) -> Result<Overviews, String> {
+async fn read_overviews(
+    context: &Context,
+    channels: &[ChannelRef],
+    within: Duration,
+) -> Result<Overviews, String> {
     let reader = |node: NodeAddress, user: &'static str| Reader {
-        api: Api::new(Http::with_access(context.members.access[user].clone()), node.id, node.api),
+        api: Api::new(
+            Http::with_access(context.members.access[user].clone()),
+            node.id,
+            node.api,
+        ),
         user,
         within,
     };
     let nodes = context.nodes();
     let mut overviews = Overviews::default();
     for user in USERS {
-        let views = nodes.iter().map(|node| Box::pin(reader(*node, user).overview(&channels[0].server)));
+        let views = nodes
+            .iter()
+            .map(|node| Box::pin(reader(*node, user).overview(&channels[0].server)));
         overviews.views.extend(try_join_all(views).await?);
     }
     let member = reader(nodes[0], USERS[0]);
     for channel in channels {
         let target = format!("{}?limit={PAGE_MAX}", channel.messages());
-        overviews.messages.insert(channel.channel.clone(), member.all(&target).await?);
+        overviews
+            .messages
+            .insert(channel.channel.clone(), member.all(&target).await?);
     }
     Ok(overviews)
 }

@@ -193,13 +193,25 @@ impl Script<'_> {
             return Ok(());
         }
         moment(self.settings.rest()).await;
-        let (node, began) = (*self.rng.pick(&self.world.cluster().ids()), self.context.clock.now());
+        let (node, began) = (
+            *self.rng.pick(&self.world.cluster().ids()),
+            self.context.clock.now(),
+        );
         self.world.hold_down(node)?;
         moment(RESTART_DELAY).await;
         self.world.let_up(node)?;
         Box::pin(self.wait_intact()).await?;
-        let (detail, evidence) = (format!("node {node} was killed"), "it is ready again".to_owned());
-        self.record(FaultKind::Kill.name(), detail, vec![node], began, Bite::Yes { evidence });
+        let (detail, evidence) = (
+            format!("node {node} was killed"),
+            "it is ready again".to_owned(),
+        );
+        self.record(
+            FaultKind::Kill.name(),
+            detail,
+            vec![node],
+            began,
+            Bite::Yes { evidence },
+        );
         moment(self.settings.rest()).await;
         Ok(())
     }
@@ -279,9 +291,7 @@ impl Script<'_> {
             true => Scrubs::Requested,
             false => Scrubs::Periodic,
         };
-        let follows = flips
-            .iter()
-            .map(|flip| flip.follow(self.world, scrubs));
+        let follows = flips.iter().map(|flip| flip.follow(self.world, scrubs));
         let fates: Vec<Fate> = join_all(follows)
             .await
             .into_iter()

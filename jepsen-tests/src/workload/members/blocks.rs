@@ -41,7 +41,11 @@ pub(super) async fn persist(mut client: Client) {
     while pace.wait(&mut phase).await {
         match rng.below(2) {
             0 => session.post(context.pick_node(rng), channel, None).await,
-            _ => session.read(*rng.pick(&context.nodes()), channel, true).await,
+            _ => {
+                session
+                    .read(*rng.pick(&context.nodes()), channel, true)
+                    .await
+            }
         };
     }
 }

@@ -48,7 +48,12 @@ pub(super) async fn run(mut client: Client) {
 }
 
 /// Sometimes takes the user out of the server, or brings them back. Half of the time, the user does that.
-async fn change_server(manager: &Session, places: &Places, (node, user): (NodeAddress, &str), rng: &mut Rng) {
+async fn change_server(
+    manager: &Session,
+    places: &Places,
+    (node, user): (NodeAddress, &str),
+    rng: &mut Rng,
+) {
     let server = &places.lobby.server;
     let Some(members) = manager.list_server_members(node, server).await else {
         return;
@@ -115,12 +120,17 @@ async fn create_places(session: &Session, server: &str, rng: &mut Rng) -> Option
     let (mut pace, mut phase) = (pace(SETUP_ATTEMPTS_PER_SECOND, rng), context.phase.clone());
     for user in FOUNDERS.into_iter().chain([BLOCKER, BLOCKED]) {
         // Each attempt enters the history, because a lost one may take effect after a removal.
-        while !session.add_to_server(context.pick_node(rng), server, user).await {
+        while !session
+            .add_to_server(context.pick_node(rng), server, user)
+            .await
+        {
             pace.wait(&mut phase).await.then_some(())?;
         }
     }
     let path = format!("/api/servers/{server}");
-    let lobby = requests.create(&format!("{path}/channels"), json!({"name": "lobby"}), rng).await?;
+    let lobby = requests
+        .create(&format!("{path}/channels"), json!({"name": "lobby"}), rng)
+        .await?;
     let invite = Request::post(format!("{path}/invites"), json!({}));
     let invitation: Value = requests.persist(&invite, rng).await?.json().ok()?;
     // This block only hides mentions.
@@ -129,8 +139,13 @@ async fn create_places(session: &Session, server: &str, rng: &mut Rng) -> Option
         ..Request::get(format!("/api/me/blocks/{}?username={}", USERS[2], USERS[0]))
     };
     requests.persist(&block, rng).await?;
-    let (invoked, direct) = (context.clock.now(), format!("{path}/direct?username={BLOCKER}"));
-    let conversation = requests.create(&direct, json!({"users": [BLOCKED]}), rng).await?;
+    let (invoked, direct) = (
+        context.clock.now(),
+        format!("{path}/direct?username={BLOCKER}"),
+    );
+    let conversation = requests
+        .create(&direct, json!({"users": [BLOCKED]}), rng)
+        .await?;
     for user in [BLOCKER, BLOCKED] {
         let channel = conversation.clone();
         Attempt::new(0, invoked, None).record(context, user, Action::Add { channel });

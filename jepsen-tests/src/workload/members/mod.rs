@@ -96,7 +96,9 @@ pub(super) fn start(context: &Arc<Context>, mut seeds: Rng, clients: &mut Client
     clients.finishers.spawn(races::create(client(MANAGER, 2)));
     clients.askers.spawn(blocks::block(client(BLOCKER, 0)));
     clients.askers.spawn(blocks::persist(client(BLOCKED, 0)));
-    clients.askers.spawn(sockets::follow_conversation(client(BLOCKED, 0)));
+    clients
+        .askers
+        .spawn(sockets::follow_conversation(client(BLOCKED, 0)));
 }
 
 impl Board {

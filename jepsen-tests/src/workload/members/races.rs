@@ -30,9 +30,14 @@ pub(super) async fn invite(mut client: Client) {
         let Some(invitation) = &manager.invite(node, server, uses_max).await else {
             continue;
         };
-        let guests: Vec<_> = (0..RACERS).map(|number| format!("guest-{round}-{number}")).collect();
+        let guests: Vec<_> = (0..RACERS)
+            .map(|number| format!("guest-{round}-{number}"))
+            .collect();
         let accepts = guests.iter().map(|guest| {
-            let (session, nodes) = (Session::new(context, guest), [(); 2].map(|()| context.pick_node(rng)));
+            let (session, nodes) = (
+                Session::new(context, guest),
+                [(); 2].map(|()| context.pick_node(rng)),
+            );
             // The repeat must use nothing up, whatever became of the first attempt.
             async move {
                 for node in nodes {
@@ -71,7 +76,11 @@ pub(super) async fn create(mut client: Client) {
         if !pace.wait(&mut phase).await {
             return;
         }
-        let collection = if number % 2 == 0 { &channels } else { "/api/servers" };
+        let collection = if number % 2 == 0 {
+            &channels
+        } else {
+            "/api/servers"
+        };
         let external_id = format!("external-{number}");
         let creations = (0..RACERS).map(|_| {
             // The `listing` workload ignores servers whose names begin like this.
@@ -79,6 +88,8 @@ pub(super) async fn create(mut client: Client) {
             manager.create(context.pick_node(rng), collection, &external_id, name)
         });
         join_all(creations).await;
-        manager.find(context.pick_node(rng), collection, &external_id).await;
+        manager
+            .find(context.pick_node(rng), collection, &external_id)
+            .await;
     }
 }

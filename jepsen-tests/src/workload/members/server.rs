@@ -46,7 +46,8 @@ impl Session {
     ) -> Option<BTreeSet<String>> {
         let path = format!("/api/servers/{server}/members");
         let (attempt, members) = self.send::<Vec<Member>>(node, "GET", &path, None).await;
-        let listed: Option<BTreeSet<_>> = members.map(|all| all.into_iter().map(|it| it.username).collect());
+        let listed: Option<BTreeSet<_>> =
+            members.map(|all| all.into_iter().map(|it| it.username).collect());
         let users = listed.clone().unwrap_or_default();
         self.record(attempt, Action::ListServerMembers { users });
         listed
@@ -68,10 +69,21 @@ impl Session {
         server: &str,
         uses_max: u64,
     ) -> Option<Invitation> {
-        let (path, body) = (format!("/api/servers/{server}/invites"), json!({"uses_max": uses_max}));
-        let (attempt, created) = self.send::<Invitation>(node, "POST", &path, Some(body)).await;
+        let (path, body) = (
+            format!("/api/servers/{server}/invites"),
+            json!({"uses_max": uses_max}),
+        );
+        let (attempt, created) = self
+            .send::<Invitation>(node, "POST", &path, Some(body))
+            .await;
         let invitation = created.as_ref().map(|it| it.id.clone()).unwrap_or_default();
-        self.record(attempt, Action::Invite { invitation, uses_max });
+        self.record(
+            attempt,
+            Action::Invite {
+                invitation,
+                uses_max,
+            },
+        );
         created
     }
 
@@ -109,18 +121,36 @@ impl Session {
     }
 
     pub(super) async fn has_block(&self, node: NodeAddress, places: &Places) -> Option<bool> {
-        let (attempt, listed) = self.send::<Vec<Member>>(node, "GET", "/api/me/blocks", None).await;
+        let (attempt, listed) = self
+            .send::<Vec<Member>>(node, "GET", "/api/me/blocks", None)
+            .await;
         let is_blocked = listed.iter().flatten().any(|it| it.username == BLOCKED);
         let channel = places.conversation.channel.clone();
-        attempt.record(&self.context, BLOCKED, Action::ListBlocks { channel, is_blocked });
+        attempt.record(
+            &self.context,
+            BLOCKED,
+            Action::ListBlocks {
+                channel,
+                is_blocked,
+            },
+        );
         listed.map(|_| is_blocked)
     }
 
     /// Creates a server or channel, or gets the one that has this external id.
-    pub(super) async fn create(&self, node: NodeAddress, collection: &str, external_id: &str, name: String) {
+    pub(super) async fn create(
+        &self,
+        node: NodeAddress,
+        collection: &str,
+        external_id: &str,
+        name: String,
+    ) {
         let body = Some(json!({"name": name, "external_id": external_id}));
         let (attempt, object) = self.send::<Object>(node, "POST", collection, body).await;
-        let (external_id, id) = (external_id.to_owned(), object.map(|it| it.id).unwrap_or_default());
+        let (external_id, id) = (
+            external_id.to_owned(),
+            object.map(|it| it.id).unwrap_or_default(),
+        );
         self.record(attempt, Action::Create { external_id, id });
     }
 

@@ -95,8 +95,14 @@ impl Session {
     }
 
     /// Posts the current time of the run, from which readers learn how new the message is at least.
-    pub async fn post(&self, node: NodeAddress, channel: &ChannelRef, mentioned: Option<&str>) -> Option<u64> {
-        let mut body = json!({"username": self.user, "message": self.context.clock.now().to_string()});
+    pub async fn post(
+        &self,
+        node: NodeAddress,
+        channel: &ChannelRef,
+        mentioned: Option<&str>,
+    ) -> Option<u64> {
+        let mut body =
+            json!({"username": self.user, "message": self.context.clock.now().to_string()});
         if let Some(user) = mentioned {
             body["mentions"] = json!([user]);
         }
