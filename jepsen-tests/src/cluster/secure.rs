@@ -12,6 +12,12 @@ impl Cluster {
     /// Rewrites the cluster files so that the nodes ask for TLS and a token, and gives clients both.
     pub(super) fn secure(&mut self) -> Result<(), ClusterError> {
         let tls = self.directory.join("tls");
+        let secret_file = self.token_secret_file();
+        let mut rng = Rng::fresh();
+        let secret = [(); 4].map(|()| format!("{:016x}", rng.next_u64()));
+        std::fs::write(&secret_file, secret.concat())
+            .map_err(|source| io_error("writing the secret of tokens", source))?;
+        self.secure_sections = sections(&secret_file, &tls, &self.options.auth_keys);
         // The spares need certificates too.
         let all_nodes = self.directory.join("all-nodes.toml");
         let file = self.config_file(&self.slot_ids(), &Oddity::default());
@@ -22,12 +28,6 @@ impl Cluster {
                 .arg("--out")
                 .arg(&tls),
         )?;
-        let secret_file = self.token_secret_file();
-        let mut rng = Rng::fresh();
-        let secret = [(); 4].map(|()| format!("{:016x}", rng.next_u64()));
-        std::fs::write(&secret_file, secret.concat())
-            .map_err(|source| io_error("writing the secret of tokens", source))?;
-        self.secure_sections = sections(&secret_file, &tls, &self.options.auth_keys);
         self.write_configs()?;
         let token = self.mint_token("jepsen", "read,write,manage,impersonate")?;
         self.client_environment = vec![

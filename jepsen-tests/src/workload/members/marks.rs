@@ -22,7 +22,7 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(11);
 /// The device moves to a new socket after one in this many marks.
 const RECONNECT_ONE_IN: u64 = 8;
 
-/// Posts, marks the post, and lists the mark through another node as soon as it is confirmed.
+/// Posts, sends a mark, and lists the mark through another node as soon as it is confirmed.
 pub(super) async fn send(mut client: Client) {
     let (context, rng) = (&client.context, &mut client.rng);
     let Some(channels) = channels(context).await else {
@@ -39,7 +39,7 @@ pub(super) async fn send(mut client: Client) {
         while pace.wait(&mut phase).await {
             let channel = rng.pick(&channels);
             session.post(context.pick_node(rng), channel, None).await;
-            let (seq, invoked) = (session.head(channel), context.clock.now());
+            let (seq, invoked) = (session.last_read(channel), context.clock.now());
             let exchanging = Box::pin(exchange(&mut socket, channel, seq, invoked));
             let result = tokio::select! {
                 result = tokio::time::timeout(CONFIRMED_WITHIN, exchanging) => result.unwrap_or(Err(Failure::LOST)),

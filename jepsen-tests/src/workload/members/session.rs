@@ -130,15 +130,23 @@ impl Session {
         self.record(attempt, Action::Delete { channel });
     }
 
-    /// Returns the highest acknowledged `seq`.
-    pub(super) fn head(&self, channel: &ChannelRef) -> u64 {
-        let heads = lock(&self.context.members.heads);
-        heads.get(&channel.channel).copied().unwrap_or(0)
+    /// Returns the highest acknowledged `seq`. In the first channel it returns half of that, so that mentions stay
+    /// unread there.
+    pub(super) fn last_read(&self, channel: &ChannelRef) -> u64 {
+        let board = &self.context.members;
+        let head = lock(&board.heads)
+            .get(&channel.channel)
+            .copied()
+            .unwrap_or(0);
+        match board.channels.borrow().first() == Some(channel) {
+            true => head / 2,
+            false => head,
+        }
     }
 
-    /// Marks the message that is `behind` messages before the highest acknowledged one.
+    /// Marks the message that is `behind` messages before the last one that the user has read.
     pub async fn mark(&self, node: NodeAddress, channel: &ChannelRef, behind: u64) {
-        let seq = self.head(channel).saturating_sub(behind);
+        let seq = self.last_read(channel).saturating_sub(behind);
         let path = format!("{}/read", channel.path());
         let (attempt, _) = self
             .send::<()>(node, "PUT", &path, Some(json!({"seq": seq})))
