@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use accord_jepsen::cli::{Binary, NODES_MAX, SAY, rate, run_episode};
 use accord_jepsen::run::Verdict;
-use accord_jepsen::workload::names;
+use accord_jepsen::workload::{Workload, names};
 use accord_load::community::figures::Figures;
 use accord_load::community::model::Client;
 use accord_load::community::{self, Error, Neighbor, Program, Settings, Step, faults, table};
@@ -38,6 +38,9 @@ pub struct Community {
     /// Posts per second of the fault tests' own clients
     #[arg(long, default_value_t = 30.0, value_parser = rate, requires = "faults")]
     checked_rate: f64,
+    /// The fault tests' own workloads, with commas between them [default: see docs/fault-tests.md]
+    #[arg(long, value_delimiter = ',', requires = "faults")]
+    workload: Vec<Workload>,
     /// A neighbor's load, as a multiple of its share
     #[arg(long, default_value_t = 10, value_parser = up_to(1_000))]
     times: usize,
@@ -87,12 +90,13 @@ pub struct Community {
 pub async fn perform(options: Community) -> Result<Verdict, String> {
     accord_os::process::raise_open_files();
     let (json, faults, checked_rate) = (options.json.clone(), options.faults, options.checked_rate);
+    let workloads = options.workload.clone();
     let settings = options.settings().map_err(|error| error.to_string())?;
     if let Some(time) = faults {
         let load = faults::Load::new(&settings, SAY).await;
         let mut load = load.map_err(|error| error.to_string())?;
         return run_episode(
-            &faults::episode(&settings, time, checked_rate),
+            &faults::episode(&settings, time, checked_rate, workloads),
             Some(&mut load),
         )
         .await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use accord_jepsen::Cluster;
 use accord_jepsen::run::companion::Companion;
 use accord_jepsen::run::{Say, settings};
+use accord_jepsen::workload::{Workload, names};
 use accord_jepsen::world::WorldOptions;
 use futures_util::future::LocalBoxFuture;
 
@@ -25,8 +26,14 @@ pub struct Load<'a> {
     say: Say<'a>,
 }
 
-/// Returns the settings of the episode. `rate` is that of its own clients' posts.
-pub fn episode(settings: &Settings, time: Duration, rate: f64) -> settings::Settings {
+/// Returns the settings of the episode. `rate` and `workloads` are those of its own clients. With no workloads, it
+/// has the default ones.
+pub fn episode(
+    settings: &Settings,
+    time: Duration,
+    rate: f64,
+    workloads: Vec<Workload>,
+) -> settings::Settings {
     let Settings {
         seed,
         users,
@@ -34,21 +41,30 @@ pub fn episode(settings: &Settings, time: Duration, rate: f64) -> settings::Sett
         posts_per_second,
         ..
     } = settings;
-    let visitors = settings
-        .tested
-        .visits_per_second
-        .map(|it| format!(" --visitors {it}"));
-    let replay = format!(
-        "make jepsen-community SEED={seed} TIME={}s ARGS='--users {users} --servers {servers} --rate \
-         {posts_per_second}{} --checked-rate {rate}'",
-        time.as_secs(),
-        visitors.unwrap_or_default(),
+    let mut arguments = format!(
+        "--users {users} --servers {servers} --rate {posts_per_second} --checked-rate {rate}"
     );
+    if let Some(rate) = settings.tested.visits_per_second {
+        arguments += &format!(" --visitors {rate}");
+    }
+    if !workloads.is_empty() {
+        arguments += &format!(" --workload {}", names::listed(&workloads));
+    }
+    let replay = format!(
+        "make jepsen-community SEED={seed} TIME={} ARGS='{arguments}'",
+        names::duration_text(time)
+    );
+    let usual = settings::Settings::with_companion(*seed, replay);
     settings::Settings {
         time,
         rate,
+        workloads: if workloads.is_empty() {
+            usual.workloads
+        } else {
+            workloads
+        },
         binary: Some(settings.tested.binary.clone()),
-        ..settings::Settings::with_companion(*seed, replay)
+        ..usual
     }
 }
 
