@@ -41,6 +41,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns an `[auth]` section without tokens that has this cluster's further keys, or nothing if it has none.
+    pub(crate) fn open_auth_section(&self) -> String {
+        match self.options.auth_keys.as_str() {
+            "" => String::new(),
+            keys => format!("\n[auth]\nanonymous = \"write\"\n{keys}"),
+        }
+    }
+
     /// The authority of a secure cluster's certificates.
     pub fn ca_file(&self) -> PathBuf {
         self.directory.join("tls/ca.pem")

@@ -84,6 +84,8 @@ impl BackupClient<'_> {
             name: "restored".to_owned(),
             binary: Some(self.cluster.binary().to_owned()),
             parent: Some(self.cluster.directory().to_owned()),
+            // A cluster shows display names only with `name_claim`.
+            extra: self.cluster.open_auth_section(),
             directory_prefix: "restored-".to_owned(),
             ..ClusterOptions::new(nodes)
         })?;
