@@ -1,6 +1,6 @@
 //! Certificates and a token for a cluster, made by the product's commands as an operator would.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::config::quoted;
@@ -12,6 +12,12 @@ impl Cluster {
     /// Rewrites the cluster files so that the nodes ask for TLS and a token, and gives clients both.
     pub(super) fn secure(&mut self) -> Result<(), ClusterError> {
         let tls = self.directory.join("tls");
+        let secret_file = self.token_secret_file();
+        let mut rng = Rng::fresh();
+        let secret = [(); 4].map(|()| format!("{:016x}", rng.next_u64()));
+        std::fs::write(&secret_file, secret.concat())
+            .map_err(|source| io_error("writing the secret of tokens", source))?;
+        self.secure_sections = sections(&secret_file, &tls, &self.options.auth_keys);
         // The spares need certificates too.
         let all_nodes = self.directory.join("all-nodes.toml");
         let file = self.config_file(&self.slot_ids(), &Oddity::default());
@@ -22,23 +28,35 @@ impl Cluster {
                 .arg("--out")
                 .arg(&tls),
         )?;
-        let secret_file = self.directory.join("token.secret");
-        let mut rng = Rng::fresh();
-        let secret = [(); 4].map(|()| format!("{:016x}", rng.next_u64()));
-        std::fs::write(&secret_file, secret.concat())
-            .map_err(|source| io_error("writing the secret of tokens", source))?;
-        self.secure_sections = sections(&secret_file, &tls);
         self.write_configs()?;
         let token = self.mint_token("jepsen", "read,write,manage,impersonate")?;
         self.client_environment = vec![
             ("ACCORD_TOKEN", token.as_str().into()),
-            ("ACCORD_CA_FILE", tls.join("ca.pem").into()),
+            ("ACCORD_CA_FILE", self.ca_file().into()),
         ];
         self.access = Access::default()
             .with_token(Some(&token))
-            .trusting(&tls.join("ca.pem"))
+            .trusting(&self.ca_file())
             .map_err(|source| io_error("reading the cluster's authority", source))?;
         Ok(())
+    }
+
+    /// Returns an `[auth]` section without tokens that has this cluster's further keys, or nothing if it has none.
+    pub(crate) fn open_auth_section(&self) -> String {
+        match self.options.auth_keys.as_str() {
+            "" => String::new(),
+            keys => format!("\n[auth]\nanonymous = \"write\"\n{keys}"),
+        }
+    }
+
+    /// The authority of a secure cluster's certificates.
+    pub fn ca_file(&self) -> PathBuf {
+        self.directory.join("tls/ca.pem")
+    }
+
+    /// The HMAC secret of a secure cluster's tokens.
+    pub fn token_secret_file(&self) -> PathBuf {
+        self.directory.join("token.secret")
     }
 
     /// Returns the credentials of an ordinary user, who may read and write. Only a secure cluster has tokens.
@@ -80,7 +98,7 @@ fn output_of(command: &mut Command) -> Result<String, ClusterError> {
 }
 
 /// Rates are off, since all clients of a test share one token.
-fn sections(secret_file: &Path, tls: &Path) -> String {
+fn sections(secret_file: &Path, tls: &Path, auth_keys: &str) -> String {
     let secret_file = quoted(&secret_file.to_string_lossy());
     let [cert, key, ca] = [
         "node-${ACCORD_NODE}.pem",
@@ -93,7 +111,7 @@ fn sections(secret_file: &Path, tls: &Path) -> String {
 [auth]
 anonymous = "none"
 hmac_secret_file = {secret_file}
-
+{auth_keys}
 [rates]
 enabled = false
 

@@ -30,7 +30,7 @@ pub struct Session {
 pub(super) struct Attempt {
     node: u64,
     invoked: Nanos,
-    outcome: Outcome,
+    pub(super) outcome: Outcome,
     refusal: Option<Refusal>,
 }
 
@@ -43,8 +43,8 @@ pub(super) struct ListedItem {
 }
 
 #[derive(Deserialize)]
-struct Member {
-    username: String,
+pub(crate) struct Member {
+    pub username: String,
 }
 
 impl Session {
@@ -95,8 +95,17 @@ impl Session {
     }
 
     /// Posts the current time of the run, from which readers learn how new the message is at least.
-    pub async fn post(&self, node: NodeAddress, channel: &ChannelRef) -> Option<u64> {
-        let body = json!({"username": self.user, "message": self.context.clock.now().to_string()});
+    pub async fn post(
+        &self,
+        node: NodeAddress,
+        channel: &ChannelRef,
+        mentioned: Option<&str>,
+    ) -> Option<u64> {
+        let mut body =
+            json!({"username": self.user, "message": self.context.clock.now().to_string()});
+        if let Some(user) = mentioned {
+            body["mentions"] = json!([user]);
+        }
         let (attempt, posted) = self
             .send::<Message>(node, "POST", &channel.messages(), Some(body))
             .await;
@@ -114,15 +123,30 @@ impl Session {
         Some(seq)
     }
 
-    /// Returns the highest acknowledged `seq`.
-    pub(super) fn head(&self, channel: &ChannelRef) -> u64 {
-        let heads = lock(&self.context.members.heads);
-        heads.get(&channel.channel).copied().unwrap_or(0)
+    pub(super) async fn delete(&self, node: NodeAddress, channel: &ChannelRef, seq: u64) {
+        let path = format!("{}/{seq}", channel.messages());
+        let (attempt, _) = self.send::<Value>(node, "DELETE", &path, None).await;
+        let channel = channel.channel.clone();
+        self.record(attempt, Action::Delete { channel });
     }
 
-    /// Marks the message that is `behind` messages before the highest acknowledged one.
+    /// Returns the highest acknowledged `seq`. In the first channel it returns half of that, so that mentions stay
+    /// unread there.
+    pub(super) fn last_read(&self, channel: &ChannelRef) -> u64 {
+        let board = &self.context.members;
+        let head = lock(&board.heads)
+            .get(&channel.channel)
+            .copied()
+            .unwrap_or(0);
+        match board.channels.borrow().first() == Some(channel) {
+            true => head / 2,
+            false => head,
+        }
+    }
+
+    /// Marks the message that is `behind` messages before the last one that the user has read.
     pub async fn mark(&self, node: NodeAddress, channel: &ChannelRef, behind: u64) {
-        let seq = self.head(channel).saturating_sub(behind);
+        let seq = self.last_read(channel).saturating_sub(behind);
         let path = format!("{}/read", channel.path());
         let (attempt, _) = self
             .send::<()>(node, "PUT", &path, Some(json!({"seq": seq})))
@@ -181,7 +205,7 @@ impl Session {
     }
 
     /// Returns the body only if the request succeeded.
-    async fn send<T: DeserializeOwned>(
+    pub(super) async fn send<T: DeserializeOwned>(
         &self,
         node: NodeAddress,
         method: &'static str,
@@ -261,6 +285,10 @@ impl Attempt {
             outcome,
             refusal,
         }
+    }
+
+    pub(super) fn since(self, invoked: Nanos) -> Self {
+        Self { invoked, ..self }
     }
 
     /// Adds the attempt to the history, as one that has just returned.
