@@ -229,11 +229,12 @@ type Message = {
      */
     mentions?: readonly string[] | undefined;
     /**
-     * Of a root. Deleted replies still count.
+     * Of a root. `visible` omits deleted replies.
      */
     replies?: {
         count: number;
         last_seq: number;
+        visible?: number;
     } | undefined;
     /**
      * In order of first use.
@@ -292,6 +293,8 @@ type Change = {
 } | {
     type: "deleted";
     seq: number;
+    thread?: number;
+    deleted_replies?: number;
 } | {
     type: "reaction";
     seq: number;

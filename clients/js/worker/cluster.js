@@ -4,8 +4,8 @@ import { AccordError } from "../accord.js";
 import { checkIntegers, errorOf, AccordError as SourceError } from "../src/error.js";
 import { Nodes } from "../src/nodes.js";
 import { Reachability } from "../src/reachability.js";
-import { abortable, backoffMs, isTransient } from "../src/retry.js";
 import { exchange } from "../src/rest.js";
+import { abortable, backoffMs, isTransient } from "../src/retry.js";
 import { Tokens } from "../src/tokens.js";
 
 /** @import { Options, RequestOptions } from "../accord.js" */
