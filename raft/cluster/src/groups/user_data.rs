@@ -170,7 +170,7 @@ async fn with_sources(
     channels: Vec<Channel>,
 ) -> Result<VecDeque<(Channel, Chosen)>, ReadError> {
     let all: Vec<_> = channels.iter().collect();
-    let chosen = sources::choose(groups, &all, Consistency::Linearizable).await?;
+    let chosen = sources::choose(groups, &all, Consistency::Linearizable, None).await?;
     let mut queue: VecDeque<_> = channels.into_iter().map(|it| (it, None)).collect();
     for (node, sources) in chosen {
         for source in sources {
