@@ -62,7 +62,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) struct CancelRemoved;
 
 impl Request for CancelRemoved {
-    const KIND: u8 = 64;
+    const KIND: u8 = 62;
     const LEVEL: u32 = PEOPLE_LEVEL;
     type Body = Bincode<Replicas, 65_536>;
     type Response = Bincode<bool, 8>;
