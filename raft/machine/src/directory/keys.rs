@@ -545,6 +545,10 @@ pub(super) fn deleted_user(hash: &[u8; 16]) -> Vec<u8> {
     key(USER_DELETIONS_TAG, &[&[2], hash])
 }
 
+pub(super) fn deleted_users_after(after: Option<&[u8]>) -> KeyRange {
+    KeyRange::with_prefix(vec![USER_DELETIONS_TAG, 2], after)
+}
+
 /// Parses the key of an [`ObjectRow`].
 pub(super) fn parse_object(key: &[u8]) -> Option<Object> {
     let (scope, rest) = parse_scoped(key)?;

@@ -1,6 +1,6 @@
 //! Rewrites a restored directory for the nodes of a new cluster (docs/adr/0042).
 //!
-//! Invariant: the writes depend only on the rows and on the new nodes, so every node computes the same.
+//! Invariant: the writes depend only on the rows, the new nodes and the restored time, so every node computes the same.
 
 use accord_types::Table;
 
@@ -19,13 +19,14 @@ const PAGE_GROUPS: u64 = 4_096;
 pub struct Relocation {
     nodes: Vec<Node>,
     replication: u32,
+    moment_ms: u64,
     next: u64,
 }
 
 impl Relocation {
-    /// `nodes` lists each node's id and zone.
+    /// `nodes` lists each node's id and zone. `moment_ms` is the time of the restored state.
     #[must_use]
-    pub fn new(nodes: &[(u64, Option<String>)], replication: u32) -> Relocation {
+    pub fn new(nodes: &[(u64, Option<String>)], replication: u32, moment_ms: u64) -> Relocation {
         let node = |(id, zone): &(u64, Option<String>)| Node {
             id: *id,
             zone: zone.clone(),
@@ -35,6 +36,7 @@ impl Relocation {
         Relocation {
             nodes: nodes.iter().map(node).collect(),
             replication,
+            moment_ms,
             next: 1,
         }
     }
@@ -51,7 +53,7 @@ impl Relocation {
             self.place(rows, group)?;
         }
         if self.next == end {
-            super::user_deletions::restart(rows)?;
+            super::user_deletions::adapt_restored(rows, self.moment_ms)?;
             self.replace_nodes(rows)?;
         }
         Ok(self.next == end)

@@ -12,7 +12,8 @@ use bincode::{Decode, Encode};
 use super::invites::{self, InviteIds};
 use super::members::{self, ChannelIds, Relation};
 use super::visibility::{self, Visibility};
-use super::{blocks, fingerprint, get, keys, put, rules};
+use super::{blocks, fingerprint, get, keys, put, rules, scan};
+use crate::channel::CLOCK_ERROR_MS;
 use crate::{MachineError, Overlay, ScanCursor, View};
 
 /// The maximum number of unfinished deletions. Each scans all channels, so a longer queue would take too long.
@@ -222,13 +223,31 @@ pub(super) fn record_erasure(rows: &mut Overlay<'_>, through: u64) -> Result<(),
     Ok(())
 }
 
-/// Makes the running deletion start again. A backup may hold a channel from before the scan had passed it.
-pub(super) fn restart(rows: &mut Overlay<'_>) -> Result<(), MachineError> {
+/// Adapts the deletions to a restore of the state at `moment_ms`. A backup reads the directory last, so it may hold a
+/// channel from before a scan had passed it.
+///
+/// The running deletion starts again. One that has finished since then no longer has the user's name, so it is forgotten.
+pub(super) fn adapt_restored(rows: &mut Overlay<'_>, moment_ms: u64) -> Result<(), MachineError> {
     if let Some(mut deletion) = UserDeletion::current(rows)? {
         deletion.stage = Stage::Channels(ScanCursor::FIRST);
         deletion.store(rows);
     }
-    Ok(())
+    let (earliest_ms, mut after) = (moment_ms.saturating_sub(CLOCK_ERROR_MS), None::<Vec<u8>>);
+    loop {
+        let range = keys::deleted_users_after(after.as_deref());
+        let key = |key: &[u8]| Some(key.to_vec());
+        let page: Vec<(_, Record)> =
+            scan(rows, &range, STEP_ROWS_MAX, key, VERSION, "deleted user")?;
+        after = page.get(STEP_ROWS_MAX - 1).map(|(key, _)| key.clone());
+        for (key, record) in page {
+            if record.finished_ms >= Some(earliest_ms) {
+                rows.delete(Table::State, key);
+            }
+        }
+        if after.is_none() {
+            return Ok(());
+        }
+    }
 }
 
 fn remove_invites(

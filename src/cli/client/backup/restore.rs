@@ -219,7 +219,7 @@ pub fn load_segments(
             }
         }
         if is_directory {
-            restore.place_channels()?;
+            restore.place_channels(selection.time_ms())?;
         }
     }
     Ok(())

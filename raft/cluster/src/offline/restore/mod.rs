@@ -164,17 +164,18 @@ impl Restore {
             .map_err(|error| self.options.failed(error))?)
     }
 
-    /// Assigns the channels of the loaded directory to the new nodes.
+    /// Assigns the channels of the loaded directory to the new nodes. `moment_ms` is the time of the restored state.
     ///
     /// # Errors
     /// If the directory is missing, or the store fails.
-    pub fn place_channels(&mut self) -> Result<(), RestoreError> {
+    pub fn place_channels(&mut self, moment_ms: u64) -> Result<(), RestoreError> {
         self.wait()?;
         if self.directory.applied().is_none() {
             return Err(invalid(DIRECTORY.0, "the backup has no directory"));
         }
         self.directory.raise_format();
-        let mut relocation = Relocation::new(&self.options.nodes, self.options.replication());
+        let mut relocation =
+            Relocation::new(&self.options.nodes, self.options.replication(), moment_ms);
         let (rows, takeover) = (
             self.directory_rows(),
             Takeover::begin(self.directory.clone()),

@@ -146,7 +146,7 @@ fn build_store(machine: &Machine, cluster: &str, backup: &Backup) -> Result<(), 
         replication: None,
     })?;
     load_group(&mut restore, &machine.chain, DIRECTORY.0)?;
-    restore.place_channels()?;
+    restore.place_channels(backup.begun.time_ms)?;
     for group in 1..backup.begun.groups {
         let channel = restore.channel(group)?;
         if channel.is_some_and(|channel| channel.replicas.contains(&machine.id)) {

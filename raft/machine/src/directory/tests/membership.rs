@@ -417,7 +417,7 @@ fn a_restored_cluster_replaces_no_node() {
     let mut directory = Directory::with_roster(3, &[None; 4], 1);
     directory.replace(4, ReplaceStep::Begin);
     let mut rows = Overlay::new(directory.rows());
-    let mut relocation = restore::Relocation::new(&[(4, None)], 1);
+    let mut relocation = restore::Relocation::new(&[(4, None)], 1, 0);
     assert!(relocation.step(&mut rows).unwrap());
     assert!(replaced(&rows).unwrap().is_empty());
 }

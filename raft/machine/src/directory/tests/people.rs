@@ -536,10 +536,31 @@ fn golden_user_deletions() {
     assert_eq!(rows.unwrap(), expected);
 
     let mut restored = Overlay::new(directory.rows());
-    let mut relocation = restore::Relocation::new(&[(1, None)], 1);
+    let mut relocation = restore::Relocation::new(&[(1, None)], 1, 0);
     assert!(relocation.step(&mut restored).unwrap());
     let stage = UserDeletion::current(&restored).unwrap().unwrap().stage;
     assert_eq!(stage, Stage::Channels(ScanCursor::FIRST));
+}
+
+#[test]
+fn a_restore_forgets_the_deletions_that_finished_during_its_backup() {
+    let mut directory = team(false);
+    let users = Vec::from_iter((0..300).map(|number| format!("user {number}")));
+    for user in &users {
+        directory.ask(&[Command::DeleteUser(DeleteUser { user })]);
+        finish_deletion(&mut directory);
+    }
+    let record = |rows: &dyn View, user: &str| user_deletions::Record::of(rows, user).unwrap();
+    let finished_ms = |user| record(directory.rows(), user).unwrap().finished_ms.unwrap();
+    let margin_ms = crate::channel::CLOCK_ERROR_MS;
+    let (first_ms, last_ms) = (finished_ms(&users[0]), finished_ms(&users[299]));
+    for (began_ms, known) in [(first_ms + margin_ms, 0), (last_ms + margin_ms + 1, 300)] {
+        let mut restored = Overlay::new(directory.rows());
+        let mut relocation = restore::Relocation::new(&[(1, None)], 1, began_ms);
+        assert!(relocation.step(&mut restored).unwrap());
+        let kept = users.iter().filter_map(|user| record(&restored, user));
+        assert_eq!(kept.count(), known);
+    }
 }
 
 #[test]
