@@ -65,12 +65,14 @@ const BOT: &str = "bot";
 fn subscribers_converge_whatever_goes_wrong() {
     // A third of the seeds. By default, two of them have nodes without a replica, and two lack the fast path.
     let (seeds, mut pages, mut used) = (crate::seeds(), 0, Vec::new());
+    let mut deleted_users = 0;
     for seed in seeds.clone().take(seeds.count().div_ceil(3)) {
         let mut world = World::new(shape(seed));
         let result = storm(&mut world)
             .map(|during_faults| used.push(during_faults))
             .and_then(|()| converge(&mut world))
             .and_then(|()| read_finally(&mut world))
+            .map(|()| deleted_users += features::deleted_users(&world))
             .and_then(|()| features::verify(&mut world));
         assert_eq!(result, Ok(()), "seed {seed}");
         let changes = world.common.changes.borrow();
@@ -98,6 +100,7 @@ fn subscribers_converge_whatever_goes_wrong() {
     }
     // Whether a subscriber falls behind its node's memory depends on the faults of a seed.
     assert!(pages > 0, "no seed replayed a page");
+    assert!(deleted_users > 0, "no seed deleted a user");
     Coverage::assert_complete(&used);
 }
 

@@ -11,6 +11,7 @@ use accord_raft::names::IdempotencyKey;
 use accord_raft::names::ServerName;
 use uuid::Uuid;
 
+use super::deletions;
 use super::people;
 use super::quota;
 use super::subscriptions;
@@ -27,6 +28,9 @@ pub async fn create_channels(common: &Common, node: &Node) -> Option<()> {
     subscriptions::create(node, None).await?;
     quota::create(common, node).await?;
     people::create(common, node).await?;
+    if common.shape.has_changes {
+        deletions::create(common, node).await?;
+    }
     let key = IdempotencyKey::parse("features").expect("letters are a key");
     let name = ServerName::parse("features").expect("letters are a name");
     let server = Uuid::from_bytes(node.create_server(name, Some(&key)).await.ok()?.id);

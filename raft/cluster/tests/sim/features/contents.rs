@@ -20,6 +20,7 @@ use super::CHANNELS;
 use super::POLL_MS;
 use super::channels;
 use super::channels::USERS;
+use super::deletions;
 use super::history::BanProbe;
 use super::history::ChannelContents;
 use super::history::Contents;
@@ -70,6 +71,7 @@ async fn attempt(common: &Common, node: &Node, source: &str) -> Option<Contents>
     });
     let ban_probes = all(probes).await?;
     let quota = quota::read(node).await?;
+    let leavers = deletions::read(common, node).await?;
     Some(Contents {
         source: source.to_owned(),
         span: common.features.history.borrow_mut().end(span),
@@ -80,6 +82,7 @@ async fn attempt(common: &Common, node: &Node, source: &str) -> Option<Contents>
         quota,
         people,
         team,
+        leavers,
     })
 }
 

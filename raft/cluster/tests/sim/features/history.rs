@@ -1,9 +1,11 @@
 //! The requests of a run, with their results and their order in real time.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use accord_raft::Consistency;
+use accord_raft::DeletionState;
 use accord_raft::Draft;
 use accord_raft::ExecuteError;
 use accord_raft::NodeId;
@@ -56,6 +58,8 @@ pub(super) struct History {
     /// An acknowledgement has the `seq` of the posted or deleted message.
     pub team_writes: Vec<Recorded<TeamWrite, u64, ()>>,
     pub overviews: Vec<(Span, Overview)>,
+    pub leavers: Vec<Leaver>,
+    pub leaver_reads: Vec<(Span, LeaverRead)>,
     pub commands: Vec<Command>,
     pub leases: Vec<Lease>,
     /// Each request to cancel a job, and again with an end if it was acknowledged.
@@ -267,6 +271,37 @@ pub(super) struct Overview {
     pub previews: Vec<Preview>,
 }
 
+/// A user who writes, exports those writes, and is deleted.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leaver {
+    pub began_ms: u64,
+    /// The user's acknowledged writes. All precede the export and the deletion.
+    pub written: BTreeSet<Item>,
+    pub exported: Option<BTreeSet<Item>>,
+    /// The messages of another user to which this one reacts, each with the span of its post.
+    pub others: Vec<(Span, Item)>,
+    /// Whether the deletion was acknowledged.
+    pub is_requested: bool,
+}
+
+/// A part of a user's data, with the index of its channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Item {
+    Message(usize, u64),
+    Reaction(usize, u64),
+    Scheduled(usize, Uuid),
+}
+
+/// The state of a user's deletion, and a later read of the channels.
+#[derive(Clone, Debug)]
+pub(super) struct LeaverRead {
+    /// The index in the history.
+    pub leaver: usize,
+    pub state: Option<DeletionState>,
+    /// All users' scheduled and undeleted messages, and this user's reactions.
+    pub items: BTreeSet<Item>,
+}
+
 /// An acknowledged command for the workers' agent.
 #[derive(Clone, Debug)]
 pub(super) struct Command {
@@ -345,6 +380,7 @@ pub(super) struct Contents {
     pub quota: QuotaContents,
     pub people: PeopleContents,
     pub team: TeamContents,
+    pub leavers: Vec<LeaverRead>,
 }
 
 #[derive(Clone)]

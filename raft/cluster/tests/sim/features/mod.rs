@@ -1,5 +1,5 @@
-//! Channel state, members, bans, socket appends, quotas, workers, subscriptions, server members, searches and backups,
-//! under random faults.
+//! Channel state, members, bans, socket appends, quotas, workers, subscriptions, server members, searches, deleted users
+//! and backups, under random faults.
 //!
 //! The clients only record their requests and results in a [`History`]. At the end of a run, every node reads all
 //! data, some backups are restored into new clusters that do the same, and [`check`] judges the whole history.
@@ -9,6 +9,7 @@ mod channels;
 mod check;
 mod contents;
 mod coverage;
+mod deletions;
 mod falsified;
 mod history;
 mod members;
@@ -85,6 +86,9 @@ pub fn spawn_clients(common: &Rc<Common>, node: &Node) {
     tokio::task::spawn_local(send_bursts(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(quota::send_bursts(Rc::clone(common), node.clone()));
     tokio::task::spawn_local(people::send_bursts(Rc::clone(common), node.clone()));
+    if common.shape.has_changes {
+        tokio::task::spawn_local(deletions::send_bursts(Rc::clone(common), node.clone()));
+    }
     tokio::task::spawn_local(backups::run(Rc::clone(common), node.clone()));
     for _ in 0..workers::WORKERS_PER_NODE {
         tokio::task::spawn_local(workers::work(Rc::clone(common), node.clone()));
@@ -114,6 +118,12 @@ pub fn exercise(world: &mut World) -> Result<(), String> {
         world.pass(POLL_MS)?;
     }
     Ok(())
+}
+
+/// Returns the number of users whose deletion was acknowledged.
+pub fn deleted_users(world: &World) -> usize {
+    let history = world.common.features.history.borrow();
+    history.leavers.iter().filter(|it| it.is_requested).count()
 }
 
 /// Reads all data, restores backups, and checks the history. This ends the run, because it stops all nodes.

@@ -41,9 +41,9 @@ const OTHER: &str = "other";
 /// Small, so that most searches have several pages.
 const PAGE: usize = 8;
 /// Later than any clock of a run, so that only a cancellation ends a scheduled message.
-const AHEAD_MS: u64 = 30 * 24 * 3_600_000;
+pub(super) const AHEAD_MS: u64 = 30 * 24 * 3_600_000;
 /// More than a run schedules.
-const SCHEDULED_MAX: usize = 1_000;
+pub(super) const SCHEDULED_MAX: usize = 1_000;
 
 /// Posts, often deletes a recent message, and schedules one. Then it searches and previews.
 pub(super) async fn write_and_look(common: &Common, node: &Node) -> Option<()> {

@@ -1,6 +1,7 @@
 //! The checks of a complete history. They are pure, and use none of the product's state machines.
 
 mod bans;
+mod deletions;
 mod members;
 mod messages;
 mod mirrors;
@@ -24,6 +25,7 @@ pub(super) fn all(history: &History) -> Result<(), String> {
     quota::check(history)?;
     people::check(history)?;
     overviews::check(history)?;
+    deletions::check(history)?;
     mirrors::check(history)?;
     messages::check(history)
 }
