@@ -161,7 +161,7 @@ struct RunOptions {
     /// Repeats the choices of an earlier run; chosen if it is not given
     #[arg(long)]
     seed: Option<u64>,
-    /// Names of workloads with commas between them, or all, which is all but commands and tally
+    /// Names of workloads with commas between them, or all, which is all but commands, tally and deletions
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Workloads,
     /// best, namespaces, proxy or plain

@@ -279,6 +279,22 @@ fn private_channels_on_a_partitioned_node() {
     }
 }
 
+/// The deletions outlast their leaders and replicas, while a subscription mirrors the channels.
+#[test]
+fn users_are_deleted_through_failovers_and_moves() {
+    use FaultKind::{Kill, PartitionOne, ReplaceNode};
+    let settings = Settings {
+        nodes: 5,
+        idle_ms: Some(DOZE_MS),
+        workloads: vec![Workload::Deletions, Workload::Subscriptions],
+        channels_asked: Some(1),
+        rate: MEMBERSHIP_RATE,
+        ..Settings::new(201)
+    };
+    let kinds = [ReplaceNode, Kill, PartitionOne];
+    survives_as(&settings, &kinds, NetworkKind::Proxy, 12);
+}
+
 #[test]
 fn disks_and_clocks() {
     use FaultKind::{ClockJump, ClockSkew, CorruptWal, FsyncError};

@@ -13,6 +13,7 @@ pub mod changes;
 pub mod commands;
 pub mod conditional;
 pub mod context;
+pub mod deletions;
 pub mod listing;
 pub mod members;
 pub mod names;
@@ -104,10 +105,12 @@ pub enum Workload {
     Workers,
     /// Workers that crash while they mirror the channels of all workloads through durable subscriptions.
     Subscriptions,
+    /// Users who are exported and deleted. Not among the usual ones, because the end of an episode waits for them.
+    Deletions,
 }
 
 impl Workload {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Append,
         Self::Sockets,
         Self::Stale,
@@ -127,6 +130,7 @@ impl Workload {
         Self::Quota,
         Self::Workers,
         Self::Subscriptions,
+        Self::Deletions,
     ];
     /// Those of an episode for which none are named.
     pub const USUAL: [Self; 17] = [
@@ -166,6 +170,7 @@ impl Workload {
             Self::Quota => "quota",
             Self::Workers => "workers",
             Self::Subscriptions => "subscriptions",
+            Self::Deletions => "deletions",
         }
     }
 
@@ -174,7 +179,7 @@ impl Workload {
         match self {
             Self::Append => 16,
             Self::Sockets => 6,
-            Self::Stale => 5,
+            Self::Stale | Self::Deletions => 5,
             Self::Streams => 8,
             Self::Retries | Self::Linearizable => 6,
             Self::Conditional | Self::Listing => 2,
@@ -206,7 +211,8 @@ impl Workload {
             | Self::State(_)
             | Self::Quota
             | Self::Workers
-            | Self::Subscriptions => 0.0,
+            | Self::Subscriptions
+            | Self::Deletions => 0.0,
         }
     }
 }
@@ -275,6 +281,7 @@ pub fn start(context: &Arc<Context>, workloads: &[Workload], rate: f64, seed: u6
                 Workload::Listing => askers.spawn(listing::run(client)),
                 Workload::Linearizable => askers.spawn(sessions::linearizable(client)),
                 Workload::Commands => askers.spawn(commands::run(client)),
+                Workload::Deletions => clients.finishers.spawn(deletions::run(client)),
                 Workload::Changes => {
                     changes::start(context, rate, client.rng, &mut clients);
                     continue;
