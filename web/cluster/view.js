@@ -9,6 +9,7 @@ import { hasMajority, voters } from "./monitor.js";
 import { movesView } from "./moves.js";
 import { nodeCard } from "./nodes.js";
 import { openSubscriptionsDialog } from "./subscriptions.js";
+import { askForUser } from "./users.js";
 
 /** @import { App } from "../app.js" */
 /** @import { Monitor, Report } from "./monitor.js" */
@@ -76,6 +77,7 @@ function health({ monitor, session, traffic }, overview) {
         <div class="row wrap">
           ${session.site.settings.dev ? devButtons : nothing}
           <button class="small" @click=${() => openSubscriptionsDialog(session.client)}>Subscriptions</button>
+          <button class="small" @click=${() => askForUser(session)}>User data</button>
         </div>
       </div>
       ${mapView(monitor)}
