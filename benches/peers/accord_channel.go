@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"crypto/tls"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +11,9 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	// The standard library's decoder takes most of a draining worker's time, and three times that of JavaScript's.
+	"github.com/goccy/go-json"
 )
 
 // clusterConfig returns a cluster.toml with default settings. The nodes keep their data below dir.

@@ -3,6 +3,7 @@ module accord/benches/peers
 go 1.26.0
 
 require (
+	github.com/goccy/go-json v0.12.0
 	github.com/gorilla/websocket v1.5.3
 	github.com/nats-io/nats.go v1.56.0
 	go.etcd.io/etcd/client/v3 v3.7.4
