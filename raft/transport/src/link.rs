@@ -132,7 +132,7 @@ impl Link {
             Stream::Encrypted(_) => None,
         };
         mailbox.set_writer(writer);
-        let receipts = mailbox.has_flow_control().then(Receipts::default);
+        let receipts = mailbox.has_flow_control().then(|| Receipts::new(now));
         let timer = Box::pin(tokio::time::sleep_until(liveness.due()));
         Self {
             shared,
@@ -264,13 +264,16 @@ impl Link {
 
     fn poll_outgoing(&mut self, context: &Context<'_>, now: Instant) -> PollResult {
         // Queue no credit behind unwritten output, where it would pile up. Credit is cumulative.
-        let receipts = self.receipts.as_mut().filter(|_| self.output.is_empty());
+        let mut receipts = self.receipts.as_mut().filter(|_| self.output.is_empty());
+        let receipt = receipts.as_mut().and_then(|it| it.take_due(now));
+        let held_until = receipts.and_then(|it| it.held_until());
+        let due = self.liveness.due();
         let progress = Progress {
-            receipt: receipts.and_then(Receipts::take_due),
+            receipt,
             ping: self.ping(now),
             written: std::mem::take(&mut self.written),
             heard_at: self.heard_at,
-            due: self.liveness.due(),
+            due: held_until.map_or(due, |it| it.min(due)),
         };
         let polled = self
             .mailbox
