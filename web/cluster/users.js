@@ -5,19 +5,25 @@ import { pollWhileUsed } from "../polling.js";
 import { html, nothing } from "../ui/draw.js";
 import { counted, moment } from "../ui/format.js";
 import { listDialog } from "../ui/list-dialog.js";
-import { confirmDeletion, prompt } from "../ui/prompt.js";
+import { confirmDeletion, formDialog } from "../ui/prompt.js";
 
 /** @import { UserDeletion } from "../../users.js" */
 /** @import { Session } from "../session.js" */
 
 const REFRESH_MS = 2_000;
+/** The attempts at one page of an export last a minute, which outlasts a failover. */
+const RETRIES_MAX = 30;
 /** A browser reads a download's content after the click has returned. */
 const DOWNLOAD_MS = 60_000;
 
 /** @param {Session} session */
 export function askForUser(session) {
-  const hint = "Export or delete what one user has stored in all servers. This needs the rights manage and impersonate.";
-  prompt({ title: "User data", hint, label: "User name", verb: "Continue" }, async (user, signal) => {
+  const body = () => html`
+    <p class="muted">Export or delete what a user has stored. This needs <code>manage</code> and <code>impersonate</code>.</p>
+    <label>User name<input name="user" required autocomplete="off" autocapitalize="none" spellcheck="false"></label>`;
+  formDialog({ title: "User data", verb: "Continue", body }, async (fields, signal) => {
+    // Not trimmed, because a name with a space at its end is another user's.
+    const user = String(fields.get("user"));
     if (["", ".", ".."].includes(user)) throw new Error("Enter a user name.");
     const path = `/api/users/${encodeURIComponent(user)}`;
     openUserDialog(session, user, path, await readDeletion(session, path, signal));
@@ -36,7 +42,7 @@ function openUserDialog(session, user, path, deletion) {
   const isRunning = () => deletion !== undefined && deletion.state !== "done";
   const dialog = listDialog({
     title: "Data of a user",
-    hint: html`The messages, reactions and memberships of <strong><bdi>${user}</bdi></strong> in all servers.`,
+    hint: html`The messages, reactions and memberships of ${quoted(user)} in all servers.`,
     body: () => html`
       <p role="status">${deletion ? describe(deletion) : "Nobody has asked to delete this user's data."}</p>
       ${exported === undefined ? nothing : html`<p>Exporting: ${counted(exported, "item")} so far.</p>`}`,
@@ -51,8 +57,7 @@ function openUserDialog(session, user, path, deletion) {
       exported = 0;
       dialog.draw();
       try {
-        for await (const items of exportPages(session, path)) {
-          if (dialog.signal.aborted) return;
+        for await (const items of exportPages(session, path, dialog.signal)) {
           parts.push(new Blob(items.map((item) => `${JSON.stringify(item)}\n`)));
           exported += items.length;
           dialog.draw();
@@ -68,7 +73,7 @@ function openUserDialog(session, user, path, deletion) {
     const consequence = html`
       <p class="muted">
         This permanently deletes the messages, reactions, memberships and display name of
-        <strong><bdi>${user}</bdi></strong>, in all servers. The user is banned until it ends. Backups keep the data.
+        ${quoted(user)}, in all servers. The user is banned until it ends. Backups keep the data.
       </p>`;
     dialog.focusTitle();
     confirmDeletion("Delete this user's data?", consequence, async (signal) => {
@@ -99,17 +104,40 @@ function readDeletion({ client }, path, signal) {
 /**
  * @param {Session} session
  * @param {string} path
+ * @param {AbortSignal} signal
  * @returns {AsyncGenerator<unknown[]>}
  */
-async function* exportPages(session, path) {
+async function* exportPages(session, path, signal) {
   /** @type {string | undefined} */
   let next = `${path}/export`;
+  let failures = 0;
   while (next) {
-    /** @type {Response} */
-    const response = await session.fetch(new URL(next, session.url).href);
-    yield await response.json();
-    next = response.headers.get("Link")?.match(/<([^>]*)>/)?.[1];
+    try {
+      /** @type {Response} */
+      const response = await session.fetch(new URL(next, session.url).href);
+      const items = JSON.parse(await response.text(), keepDigits);
+      signal.throwIfAborted();
+      next = response.headers.get("Link")?.match(/<([^>]*)>/)?.[1];
+      failures = 0;
+      yield items;
+    } catch (error) {
+      const isFinal = error instanceof AccordError && ![429, 503].includes(error.status);
+      if (isFinal || signal.aborted || ++failures > RETRIES_MAX) throw error;
+      await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
+    }
   }
+}
+
+/**
+ * A number in a message's `data` may have more digits than JavaScript keeps.
+ * @param {string} _key
+ * @param {unknown} value
+ * @param {{source?: string}} [context] Absent in older browsers.
+ */
+function keepDigits(_key, value, context) {
+  if (typeof value !== "number" || context?.source === String(value)) return value;
+  if (!context) throw new AccordError("This browser cannot export exact numbers. Use accord user export.", 0);
+  return Reflect.get(JSON, "rawJSON")(context.source);
 }
 
 /**
@@ -120,6 +148,11 @@ function download(name, content) {
   const href = URL.createObjectURL(content);
   Object.assign(document.createElement("a"), { href, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
+}
+
+/** @param {string} user */
+function quoted(user) {
+  return html`“<strong><bdi>${user.replaceAll(" ", "\u00a0")}</bdi></strong>”`;
 }
 
 /** @param {UserDeletion} deletion */

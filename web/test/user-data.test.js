@@ -32,17 +32,27 @@ async function askFor(page, user, allow) {
 }
 
 test("an administrator exports a user's data and deletes it", async () => {
-  const [channel, user] = [await cluster.channel(), "cy/<b>"];
+  const [channel, user] = [await cluster.channel(), "cy/<b> "];
   const texts = Array.from({ length: MESSAGES }, (_, index) => `${index} ${PADDING}`);
   for (const message of texts) await cluster.post(channel, message, user);
+  const exact = '{"id":1234567890123456789,"price":1.10}';
+  const posted = await fetch(`${cluster.urls[0]}${channel.path}/messages`, {
+    method: "POST",
+    headers: { Authorization: `Bearer ${cluster.token(user)}`, "Content-Type": "application/json" },
+    body: `{"message":"numbers","data":${exact}}`,
+  });
+  assert.equal(posted.status, 201);
+  texts.push("numbers");
   await browse(browser, cluster.urls[0], async (page) => {
+    await page.route(/export\?cursor=/, (route) => route.fulfill({ status: 503 }), { times: 1 });
     const data = dialog(page, "Data of a user");
     await askFor(page, user, ["manage", "impersonate"]);
-    await see(data, user);
+    await see(data, user.trim());
     await see(data, "Nobody has asked");
     await inspect(page, "user-data");
     const [file] = await Promise.all([page.waitForEvent("download"), click(data, "Export")]);
     const lines = (await readFile(await file.path(), "utf8")).trimEnd().split("\n");
+    assert.ok(lines.at(-2).includes(exact), lines.at(-2));
     const items = lines.map((line) => JSON.parse(line));
     assert.deepEqual(
       items.map((item) => item.message ?? item.type),
@@ -54,8 +64,8 @@ test("an administrator exports a user's data and deletes it", async () => {
     const progress = `/api/users/${encodeURIComponent(user)}/deletion`;
     await see(data.getByRole("status"), /^Delet/);
     await until("the deletion to end", async () => (await cluster.request(progress)).state === "done");
-    await see(data, `Deleted and erased ${MESSAGES} messages`);
-    assert.equal((await cluster.messages(channel)).filter(({ deleted }) => deleted).length, MESSAGES);
+    await see(data, `Deleted and erased ${texts.length} messages`);
+    assert.equal((await cluster.messages(channel)).filter(({ deleted }) => deleted).length, texts.length);
   });
 });
 
