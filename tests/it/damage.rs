@@ -234,6 +234,36 @@ fn reads_and_backups_use_an_intact_replica() {
 }
 
 #[test]
+fn scans_of_many_channels_use_an_intact_replica() {
+    run(240, async {
+        let cluster = own_cluster(3).await;
+        let filled = fill(&cluster, 2).await;
+        flip_while_stopped(&cluster, 1, &filled[0].messages[15]).await;
+        flip_while_stopped(&cluster, 2, &filled[1].messages[15]).await;
+        cluster.wait_all_ready().await.unwrap();
+        let search = format!(
+            "/api/servers/{}/search?author=ann",
+            filled[0].channel.server
+        );
+        let (first, second) = (cluster.api(1), cluster.api(2));
+        // The nodes restart for their repairs, so a request may be refused, but never because of the damage.
+        let read = async |api: &Api, target: &str| {
+            let reading = wait_until(target, SOON * 3, || async {
+                let pages = api.all_pages::<Value>(target).await;
+                assert_ne!(pages.as_ref().err().and_then(|it| it.status()), Some(500));
+                pages.map_err(|error| error.to_string())
+            });
+            reading.await.unwrap().len() as u64
+        };
+        let counts = tokio::join!(
+            read(&first, &search),
+            read(&second, "/api/users/ann/export")
+        );
+        assert_eq!(counts, (MESSAGES, 1 + 2 * MESSAGES));
+    });
+}
+
+#[test]
 fn a_channel_without_an_intact_copy_says_so_and_keeps_its_data() {
     run(400, async {
         for nodes in [1, 3] {

@@ -12,6 +12,7 @@ use accord_machine::channel::SEARCH_SCAN_MAX;
 use accord_machine::channel::SearchQuery;
 use accord_machine::directory::PEOPLE_LEVEL;
 use accord_runtime::TimeSlice;
+use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use bincode::Decode;
@@ -64,6 +65,16 @@ pub(crate) struct Scan {
 
 /// Searches channels of one server. It fails if one of them cannot be read, because the page would have a gap.
 pub(crate) async fn of(
+    groups: &Arc<Groups>,
+    share: Share,
+    channels: &[&Channel],
+    query: &SearchQuery,
+    consistency: Consistency,
+) -> Result<Matches, ReadError> {
+    sources::around_damage(|| choose_and_scan(groups, share, channels, query, consistency)).await
+}
+
+async fn choose_and_scan(
     groups: &Arc<Groups>,
     share: Share,
     channels: &[&Channel],
@@ -151,7 +162,8 @@ fn advance(
     while let Some(group) = search.next_group() {
         let rows = sources::rows(groups, group)?;
         let flow = History::new(&rows).and_then(|history| search.step(&history, &mut work));
-        if flow.map_err(storage_error)?.is_break() {
+        let explain = |error| groups.explain(GroupId(group), storage_error(error));
+        if flow.map_err(explain)?.is_break() {
             break;
         }
         slice.yield_if_spent();

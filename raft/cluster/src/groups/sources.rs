@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use accord_consensus::SnapshotRows;
 use accord_consensus::quorum;
+use accord_machine::directory::PEOPLE_LEVEL;
 use accord_machine::directory::moves;
 use accord_storage::GroupId;
 use accord_storage::ReplicaPosition;
 use accord_transport::NodeId;
+use accord_transport::Rejection;
 use bincode::Decode;
 use bincode::Encode;
 use futures_util::StreamExt as _;
@@ -27,8 +29,10 @@ use crate::api::Consistency;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::fair::Permit;
+use crate::rpc::Request;
 use crate::rpc::positions::POSITIONS_MAX;
-use crate::rpc::positions::fetch;
+use crate::rpc::positions::PositionReport;
+use crate::rpc::positions::Positions;
 
 /// The maximum number of channels for which sources are chosen at a time.
 pub(crate) const CHOICES_MAX: usize = POSITIONS_MAX / 2;
@@ -37,6 +41,8 @@ const DEADLINE: Duration = Duration::from_secs(1);
 /// The number of replicas that catch up at a time, and the time that they have in all.
 const CATCH_UPS_MAX: usize = 32;
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(2);
+/// Enough for two damaged replicas of three.
+const DAMAGE_REPEATS_MAX: usize = 2;
 
 /// The replica from which a channel is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -44,6 +50,24 @@ pub(crate) struct Source {
     pub(crate) group: u64,
     pub(crate) channel: [u8; 16],
     must_catch_up: bool,
+}
+
+/// Like [`Positions`], but a replica with known damage reports no applied entry, so that any other one is preferred.
+pub(crate) struct Survey;
+
+impl Request for Survey {
+    const KIND: u8 = 63;
+    const LEVEL: u32 = PEOPLE_LEVEL;
+    type Body = <Positions as Request>::Body;
+    type Response = <Positions as Request>::Response;
+}
+
+pub(crate) async fn serve(
+    groups: Arc<Groups>,
+    _: NodeId,
+    ids: Vec<u64>,
+) -> Result<Vec<PositionReport>, Rejection> {
+    own_reports(&groups, &ids).await.map_err(Rejection::of)
 }
 
 /// Returns the channels that each node reads. It omits those with too few reachable replicas for `consistency`.
@@ -56,11 +80,11 @@ pub(crate) async fn choose(
     mut turn: Option<Permit>,
 ) -> Result<BTreeMap<NodeId, Vec<Source>>, ReadError> {
     let (rows, own) = (groups.ctx.directory_rows(), groups.ctx.node());
-    let (mut asked, mut placements) = (BTreeMap::<NodeId, Vec<GroupId>>::new(), Vec::new());
+    let (mut asked, mut placements) = (BTreeMap::<NodeId, Vec<u64>>::new(), Vec::new());
     for channel in channels {
         let placement = moves::placement(&rows, channel).map_err(storage_error)?;
         for node in &placement.voters {
-            asked.entry(*node).or_default().push(GroupId(channel.group));
+            asked.entry(*node).or_default().push(channel.group);
         }
         placements.push(placement);
     }
@@ -105,6 +129,20 @@ pub(crate) async fn prepare(groups: &Arc<Groups>, sources: Vec<Source>) -> Vec<S
     ready
 }
 
+/// Runs a read that chooses its sources, and repeats it if it has found damage, which the next choice avoids.
+pub(crate) async fn around_damage<T, F>(read: impl Fn() -> F) -> Result<T, ReadError>
+where
+    F: Future<Output = Result<T, ReadError>>,
+{
+    let mut repeats = 0;
+    loop {
+        match read().await {
+            Err(ReadError::Damaged) if repeats < DAMAGE_REPEATS_MAX => repeats += 1,
+            result => return result,
+        }
+    }
+}
+
 /// Returns a snapshot of a local replica, which may be closed.
 pub(crate) fn rows(groups: &Groups, group: u64) -> Result<SnapshotRows, ReadError> {
     let snapshot = groups.ctx.store.snapshot(GroupId(group));
@@ -115,22 +153,32 @@ pub(crate) fn rows(groups: &Groups, group: u64) -> Result<SnapshotRows, ReadErro
 async fn survey(
     groups: &Groups,
     node: NodeId,
-    ids: Vec<GroupId>,
+    ids: Vec<u64>,
     _turn: Option<Permit>,
 ) -> Vec<(GroupId, (NodeId, ReplicaPosition))> {
     let reports = if node == groups.ctx.node() {
-        let own = positions::own(&groups.ctx, &groups.recovery, ids.clone()).await;
-        own.map(|(_, reports)| reports)
+        own_reports(groups, &ids).await.ok()
     } else if let Some(peer) = groups.ctx.peer(node).filter(|peer| peer.is_up()) {
-        fetch(&peer, &ids, DEADLINE).await
+        Survey::call(&peer, &ids, DEADLINE).await.ok()
     } else {
-        Err(ReadError::NoLeader)
+        None
     };
     let reports = ids.into_iter().zip(reports.unwrap_or_default());
     let intact = reports.filter(|(_, report)| !report.is_recovering);
     intact
-        .map(|(id, report)| (id, (node, report.position)))
+        .map(|(id, report)| (GroupId(id), (node, report.position)))
         .collect()
+}
+
+async fn own_reports(groups: &Groups, ids: &[u64]) -> Result<Vec<PositionReport>, ReadError> {
+    let ids = ids.iter().copied().map(GroupId).collect();
+    let (ids, mut reports) = positions::own(&groups.ctx, &groups.recovery, ids).await?;
+    for (id, report) in ids.into_iter().zip(&mut reports) {
+        if groups.ctx.store.is_damaged(id) {
+            report.position.applied = None;
+        }
+    }
+    Ok(reports)
 }
 
 /// Returns the most advanced replica, if possible that of the node `own`, and whether it is complete.

@@ -93,6 +93,14 @@ pub(crate) async fn page(
     user: &str,
     from: ScanCursor,
 ) -> Result<UserPage, ReadError> {
+    sources::around_damage(|| choose_and_scan(groups, user, from)).await
+}
+
+async fn choose_and_scan(
+    groups: &Arc<Groups>,
+    user: &str,
+    from: ScanCursor,
+) -> Result<UserPage, ReadError> {
     let (channels, after) = channels_from(groups, from.group).map_err(storage_error)?;
     let mut queue = with_sources(groups, channels).await?;
     let mut place = match queue.front() {
@@ -226,7 +234,14 @@ impl Turn {
         for source in &self.sources {
             let rows = sources::rows(groups, source.group)?;
             let read = History::new(&rows).and_then(|history| scan.channel(&history, from));
-            let (items, rest) = read.map_err(storage_error)?;
+            let (items, rest) = match read {
+                Ok(read) => read,
+                // The cursor then names the channel that fails.
+                Err(_) if !found.items.is_empty() => break,
+                Err(error) => {
+                    return Err(groups.explain(GroupId(source.group), storage_error(error)));
+                }
+            };
             found.items.push(items);
             (found.rest, from) = (rest, ScanPlace::Start);
             if scan.is_spent() {

@@ -62,15 +62,16 @@ impl Node {
         applied.map_err(|_| WriteError::OutcomeUnknown.into())
     }
 
-    /// Returns whether a name is banned in a channel, its server or the cluster.
+    /// Returns whether a name is banned in a channel, its server or the cluster. The ban during a user's deletion does
+    /// not count: an agent may have the same name, and the deletion cancels the user's jobs itself.
     pub fn is_banned(&self, name: &str, channel: &Channel) -> Result<bool, ReadError> {
         let own = channel.object().scope();
-        let found =
-            rules::in_scope(&self.ctx().directory_rows(), name, own).map_err(storage_error)?;
-        let scopes = [Scope::All, Scope::Server(channel.server), own];
-        Ok(found
-            .iter()
-            .any(|rule| rule.is_banned && scopes.contains(&rule.scope)))
+        let rows = self.ctx().directory_rows();
+        let found = rules::in_scope(&rows, name, own).map_err(storage_error)?;
+        let has_ban = |scope| found.iter().any(|it| it.is_banned && it.scope == scope);
+        Ok(has_ban(own)
+            || has_ban(Scope::Server(channel.server))
+            || has_ban(Scope::All) && rules::has_listed_ban(&rows, name).map_err(storage_error)?)
     }
 
     /// Returns whether a user of this name has a display name, a grant or a channel.

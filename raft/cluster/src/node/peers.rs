@@ -41,6 +41,7 @@ use crate::groups::previews;
 use crate::groups::recovery::survivors;
 use crate::groups::search;
 use crate::groups::serve;
+use crate::groups::sources;
 use crate::groups::user_data;
 use crate::rpc;
 use crate::rpc::Request;
@@ -115,6 +116,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(previews::ReadPreviews, previews::serve)
         .task(user_data::ScanForUser, user_data::serve)
         .task(agenda::removed::CancelRemoved, agenda::removed::serve)
+        .task(sources::Survey, sources::serve)
 }
 
 /// The service that the transport calls for requests and link events.

@@ -240,16 +240,25 @@ pub(super) fn suspend(overlay: &mut Overlay<'_>, user: &str) -> Result<(), Machi
     record_change(overlay, user)
 }
 
+/// Whether the list of the cluster's bans has this name. The ban during a user's deletion is not in it.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn has_listed_ban(view: &dyn View, name: &str) -> Result<bool, MachineError> {
+    let row = view.get(Table::State, &keys::listed(List::Bans, Scope::All, name))?;
+    Ok(row.is_some())
+}
+
 /// Revokes all grants in the user's row, and ends the ban of [`suspend`].
 pub(super) fn keep_only_bans(overlay: &mut Overlay<'_>, user: &str) -> Result<(), MachineError> {
-    let listed_ban = overlay.get(Table::State, &keys::listed(List::Bans, Scope::All, user))?;
+    let is_listed = has_listed_ban(overlay, user)?;
     let mut rules = of_user(overlay, user)?;
     for rule in &mut rules {
         if std::mem::take(&mut rule.rights) != 0 {
             set_listed(overlay, List::Grants, rule.scope, user, 0);
         }
     }
-    rules.retain(|rule| rule.is_banned && (rule.scope != Scope::All || listed_ban.is_some()));
+    rules.retain(|rule| rule.is_banned && (rule.scope != Scope::All || is_listed));
     store(overlay, user, &rules);
     record_change(overlay, user)
 }

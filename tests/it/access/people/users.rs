@@ -295,6 +295,21 @@ fn an_export_and_a_deletion_wait_for_a_channel_and_continue_after_restarts() {
     });
 }
 
+#[test]
+fn a_deletion_does_not_silence_an_agent_of_the_same_name() {
+    run(120, async {
+        let it = Guarded::start_as(options(1), &team_settings()).await;
+        let agent = format!("{}/agents/cy", it.server());
+        ok(&it.admin, "PUT", &agent, json!({ "kind": "worker" })).await;
+        assert_eq!(status(&it.admin, "DELETE", CY).await, 202);
+        let command = json!({ "message": "/cy hello" });
+        write(&it.user(1, "ada"), &it.channel, command).await;
+        reaches(&it.admin, json!({ "state": "done" })).await;
+        let states = field(&it.admin, &format!("{}/jobs", it.channel.path()), "state").await;
+        assert!(states.len() == 1 && states[0] != "cancelled", "{states:?}");
+    });
+}
+
 /// Waits until the directory has a leader again.
 async fn export_starts(it: &Guarded) {
     let started = wait_until("a leader", SOON, || async {

@@ -185,6 +185,11 @@ impl Operation for Cancel {
     const RELEASED_TAGS: &'static [u8] = &[tag::DONE, tag::NOT_FOUND, tag::SUPERSEDED];
     type Output = ();
     type Rejection = CancelRejection;
+
+    /// The deletion of a user begins with this, and must work on full disks.
+    fn frees_space(&self) -> bool {
+        true
+    }
 }
 
 impl ChannelOp for Cancel {

@@ -67,6 +67,10 @@ impl Operation for RemoveReaction<'_> {
     const LEVEL: u32 = PEOPLE_LEVEL;
     type Output = Changed;
     type Rejection = ChangeRejection;
+
+    fn frees_space(&self) -> bool {
+        true
+    }
 }
 
 impl ChannelOp for RemoveReaction<'_> {

@@ -224,6 +224,10 @@ impl Operation for Unschedule {
     const RELEASED_TAGS: &'static [u8] = &[tag::DONE, tag::NOT_FOUND];
     type Output = ();
     type Rejection = UnscheduleRejection;
+
+    fn frees_space(&self) -> bool {
+        true
+    }
 }
 
 impl ChannelOp for Unschedule {
