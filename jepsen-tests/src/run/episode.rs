@@ -36,6 +36,7 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const UNDO_WITHIN: Duration = Duration::from_secs(120);
 /// Clients end within their longest wait for an answer.
 const CLIENTS_END_WITHIN: Duration = Duration::from_secs(30);
+const SET_UP_WITHIN: Duration = Duration::from_secs(30);
 /// How many of a hundred calls the agent's server lets fail.
 const FAILING_PERCENT: u64 = 50;
 /// Attempts to make the run's server and channels.
@@ -153,6 +154,7 @@ pub async fn run_with(
     ));
 
     let clients = workload::start(&context, &settings.workloads, settings.rate, settings.seed);
+    wait_for_channels(&context, &settings.workloads).await;
     let steps = nemesis::plan(&kinds, settings.time, settings.seed);
     let work = async {
         match (&settings.upgrade, &settings.reshape) {
@@ -504,6 +506,24 @@ async fn load(
     tokio::select! {
         faults = work => faults,
         () = progress => Vec::new(),
+    }
+}
+
+/// Lets the workloads with a long set-up finish it before the first fault. It could otherwise outlast a short episode.
+async fn wait_for_channels(context: &Context, workloads: &[Workload]) {
+    let is_waiting = |workload: &Workload| match workload {
+        Workload::Members => context.members.channels().is_empty(),
+        Workload::Quota => context.quota.channels().is_empty(),
+        Workload::Workers => context.workers.channels().is_empty(),
+        _ => false,
+    };
+    // An older program never gets these channels.
+    let end = tokio::time::Instant::now() + SET_UP_WITHIN;
+    while context.changes.is_enabled()
+        && workloads.iter().any(is_waiting)
+        && tokio::time::Instant::now() < end
+    {
+        workload::changes::pause(workload::changes::RETRY_PAUSE).await;
     }
 }
 

@@ -44,7 +44,7 @@ const RECENT_MAX: usize = 16;
 const MAX_MESSAGES: u64 = 6;
 /// Short, because every episode waits this long for the last messages to expire.
 const MAX_AGE_MS: u64 = 3_000;
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Slot {
@@ -232,7 +232,7 @@ pub(super) fn between_ms((least, most): (u64, u64), rng: &mut Rng) -> Duration {
     Duration::from_millis(least + rng.below(most - least))
 }
 
-pub(super) async fn pause(length: Duration) {
+pub(crate) async fn pause(length: Duration) {
     tokio::time::sleep_until(Instant::now() + length).await;
 }
 
