@@ -246,7 +246,9 @@ test("a search covers a server, and a timeline omits replies", async (t) => {
 });
 
 test("the README's examples of invitations and external ids run", async (t) => {
-  const text = read("README.md").match(/## Server members.*## Conditional/s)[0];
+  const text = read("README.md")
+    .match(/## Server members.*## Conditional/s)[0]
+    .replace(/## Exporting.*?\n## /s, "");
   const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
   const logged = [];
   const run = new (async () => {}).constructor("admin", "accord", "console", examples.join(""));

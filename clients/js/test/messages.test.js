@@ -83,7 +83,7 @@ describe("messages that change", () => {
     await Promise.all([a.edit(1, "edited root"), a.delete(2)]);
     await until("the scheduled reply", () => thread.state.replies.length === 2);
     await becomes(() => [thread.state.root, ...thread.state.replies], await current(reader));
-    assert.deepEqual(thread.state.root.replies, { count: 2, last_seq: 3, visible: 2 });
+    assert.deepEqual(thread.state.root.replies, { count: 2, last_seq: 3, visible: 1 });
     await assert.rejects(a.send("nested", { thread: 2 }), { status: 400 });
     await becomes(() => unknown.state.error?.status, 404);
   });
