@@ -44,11 +44,11 @@ it("a message ignores the changes and replies that it includes, and 3.10 follows
 
 it("a root counts each deleted reply once, even if the channel does not hold the reply", async (t) => {
   const { join, receive } = await scripted(t);
-  const channel = await join({ keepReplies: false }, "0");
+  const channel = await join({ keepReplies: 1 }, "0");
   const shown = () => channel.state.messages[0].replies;
   await receive("message", { seq: 1, replies: { count: 3, last_seq: 4, visible: 2 } });
   for (const seq of [2, 3, 4]) await receive("message", { seq, thread: 1 });
-  assert.equal(channel.state.messages.length, 1);
+  assert.equal(channel.state.messages.length, 2);
   await receive("deleted", { seq: 2, pos: "4.1", thread: 1, deleted_replies: 1 });
   assert.deepEqual(shown(), { count: 3, last_seq: 4, visible: 2 });
   await receive("deleted", { seq: 3, pos: "4.2", thread: 1, deleted_replies: 2 });

@@ -52,7 +52,7 @@ pub use batch::{
     PART_LENGTH_BYTES, PARTS_MAX,
 };
 pub use channel::{AgendaSummary, ChannelMachine, Committed, Extent, IndexRow, Message, Post};
-pub use cluster::{DIRECTORY, NODES_MAX};
+pub use cluster::{CLOCK_ERROR_MS, DIRECTORY, NODES_MAX};
 pub use codec::{DecodeError, PART_BYTES_MAX};
 pub use directory::{Channel, DirectoryMachine, Node, Server};
 pub use operation::{ApplyResult, NoRejection, OpResult, Operation, ToCommand};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::CLOCK_ERROR_MS;
 use accord_machine::channel::Acknowledge;
-use accord_machine::channel::CLOCK_ERROR_MS;
 use accord_machine::directory;
 use accord_machine::directory::AcknowledgeDeletion;
 use accord_machine::directory::Subscribe;

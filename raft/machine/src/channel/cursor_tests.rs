@@ -6,7 +6,7 @@ use super::cursors::Cursor;
 use super::*;
 use crate::directory::subscriptions::{AcknowledgeRejection, EventTypes, Selection, Subscription};
 use crate::testing::{Replicas, encode_part};
-use crate::{Kind, OpResult, Pos, Response, SessionId, codec};
+use crate::{CLOCK_ERROR_MS, Kind, OpResult, Pos, Response, SessionId, codec};
 
 const ERAS: Eras = Eras {
     channel: 7,

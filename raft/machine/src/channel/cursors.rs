@@ -8,11 +8,8 @@ use bincode::{Decode, Encode};
 use super::index::{index_from, index_up_to};
 use super::{ChangeKind, Head, keys};
 use crate::directory::subscriptions::{EventType, Subscription, SubscriptionId};
-use crate::{MachineError, Overlay, Pos, View, codec};
+use crate::{CLOCK_ERROR_MS, MachineError, Overlay, Pos, View, codec};
 
-/// The time before its creation from which a subscription without history delivers. Each node's time is within 10 s of
-/// the median (docs/adr/0029), so two nodes can differ by this much.
-pub const CLOCK_ERROR_MS: u64 = 20_000;
 const VERSION: u8 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

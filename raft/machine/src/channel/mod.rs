@@ -71,7 +71,7 @@ pub use agenda::{
     Work, job, job_detail, jobs, next_scheduled_time, scheduled, scheduled_after, scheduled_until,
     stream_deadlines,
 };
-pub use cursors::{CLOCK_ERROR_MS, Eras, Unread, time_after};
+pub use cursors::{Eras, Unread, time_after};
 pub use demand::{Demand, Repeat, Replacement};
 pub use erasure::{Blanker, Review, floor_row, leaves_text, trimmed_rows};
 pub use expiry::{expired_through, oldest_timestamp};

@@ -9,8 +9,7 @@ use bincode::{Decode, Encode};
 
 use super::keys::{self, KeyRange};
 use super::{get, put, scan};
-use crate::channel::CLOCK_ERROR_MS;
-use crate::{MachineError, Overlay, View};
+use crate::{CLOCK_ERROR_MS, MachineError, Overlay, View};
 
 /// The maximum number of users' rows that one command reads.
 const ROWS_MAX: usize = 4_096;

@@ -13,8 +13,7 @@ use super::invites::{self, InviteIds};
 use super::members::{self, ChannelIds, Relation};
 use super::visibility::{self, Visibility};
 use super::{blocks, fingerprint, get, keys, put, rules, scan};
-use crate::channel::CLOCK_ERROR_MS;
-use crate::{MachineError, Overlay, ScanCursor, View};
+use crate::{CLOCK_ERROR_MS, MachineError, Overlay, ScanCursor, View};
 
 /// The maximum number of unfinished deletions. Each scans all channels, so a longer queue would take too long.
 pub const USER_DELETIONS_MAX: u64 = 10_000;

@@ -552,7 +552,7 @@ fn a_restore_forgets_the_deletions_that_finished_during_its_backup() {
     }
     let record = |rows: &dyn View, user: &str| user_deletions::Record::of(rows, user).unwrap();
     let finished_ms = |user| record(directory.rows(), user).unwrap().finished_ms.unwrap();
-    let margin_ms = crate::channel::CLOCK_ERROR_MS;
+    let margin_ms = crate::CLOCK_ERROR_MS;
     let (first_ms, last_ms) = (finished_ms(&users[0]), finished_ms(&users[299]));
     for (began_ms, known) in [(first_ms + margin_ms, 0), (last_ms + margin_ms + 1, 300)] {
         let mut restored = Overlay::new(directory.rows());
