@@ -337,7 +337,8 @@ fn a_node_that_the_others_cannot_dial_says_so_and_harms_nobody() {
                     .any(|it| it.contains("which reaches it") && it.contains(&said))
             })
             .await;
-            assert_eq!(api.get("/readyz").await.unwrap().status, 200);
+            // It is not ready while the directory replaces node 3 as its leader.
+            cluster.wait_ready(api.node()).await.unwrap();
             for channel in &channels {
                 let key = format!("through {}", api.node());
                 let again = || async {
