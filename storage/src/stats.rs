@@ -18,7 +18,7 @@ pub struct Stats {
     pub fsyncs: u64,
     /// Log entries written.
     pub entries: u64,
-    /// Lookups and scans in the rows of [`CACHED_GROUP`](crate::CACHED_GROUP), including those that its cache serves.
+    /// Lookups and scans in the rows of [`CACHED_GROUP`], including those that its cache serves.
     pub cached_group_reads: u64,
     /// The total size of the written batches.
     pub bytes_written: u64,
