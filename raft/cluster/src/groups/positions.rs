@@ -28,7 +28,6 @@ pub(crate) async fn own(
 ) -> Result<(Vec<GroupId>, Vec<PositionReport>), ReadError> {
     let (ctx, recovery) = (Arc::clone(ctx), Arc::clone(recovery));
     let read = move || {
-        let rows = ctx.directory_rows();
         let reported = groups.iter().map(|group| {
             // Read the flag first, so that a replica reported as recovered has its position from after the
             // recovery.
@@ -37,13 +36,7 @@ pub(crate) async fn own(
                 Err(_) if ctx.store.is_damaged(*group) => (ReplicaPosition::default(), true),
                 read => (read.map_err(storage_error)?, is_recovering),
             };
-            // The replica of a deleted channel must not count toward a majority either.
-            let is_deleted = deletion::is_group_deleted(&rows, group.0);
-            // Nor must one that was released, or is being copied. It may look like an earlier state of itself.
-            let moved = moves::changed_placement(&rows, group.0).map_err(storage_error)?;
-            let has_no_vote = moved.is_some_and(|it| !it.voters.contains(&ctx.node()));
-            let is_recovering =
-                is_recovering || has_no_vote || is_deleted.map_err(storage_error)?;
+            let is_recovering = is_recovering || is_released(&ctx, *group)?;
             Ok(PositionReport {
                 position,
                 is_recovering,
@@ -54,6 +47,15 @@ pub(crate) async fn own(
     };
     let result = accord_runtime::blocking(read).await;
     result.unwrap_or(Err(ReadError::Stopping))
+}
+
+/// Whether the local replica belongs to a deleted channel, was released, or is being copied. It may look like an earlier
+/// state of itself, so it must neither count toward a majority nor be read.
+pub(crate) fn is_released(ctx: &Context, group: GroupId) -> Result<bool, ReadError> {
+    let rows = ctx.directory_rows();
+    let is_deleted = deletion::is_group_deleted(&rows, group.0).map_err(storage_error)?;
+    let moved = moves::changed_placement(&rows, group.0).map_err(storage_error)?;
+    Ok(is_deleted || moved.is_some_and(|it| !it.voters.contains(&ctx.node())))
 }
 
 /// Returns the id of a peer's last log entry in a group, or `None` if the log is empty or the request fails.

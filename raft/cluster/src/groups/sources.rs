@@ -143,10 +143,15 @@ where
     }
 }
 
-/// Returns a snapshot of a local replica, which may be closed.
+/// Returns a snapshot of a local replica, which may be closed. It fails if the replica has been released or set aside
+/// since it was chosen, because the snapshot could then look empty.
 pub(crate) fn rows(groups: &Groups, group: u64) -> Result<SnapshotRows, ReadError> {
-    let snapshot = groups.ctx.store.snapshot(GroupId(group));
-    snapshot.map(SnapshotRows::new).map_err(storage_error)
+    let id = GroupId(group);
+    let snapshot = groups.ctx.store.snapshot(id).map_err(storage_error)?;
+    match groups.lacks_state(id) || positions::is_released(&groups.ctx, id)? {
+        true => Err(ReadError::NoLeader),
+        false => Ok(SnapshotRows::new(snapshot)),
+    }
 }
 
 /// Returns the positions of those of a node's replicas that count toward a majority.

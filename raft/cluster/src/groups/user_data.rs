@@ -25,7 +25,6 @@ use tokio::time::Instant;
 
 use super::Groups;
 use super::history::SEARCH_WAIT_MAX;
-use super::positions;
 use super::sources;
 use super::sources::Source;
 use crate::api::Channel;
@@ -205,7 +204,9 @@ impl Turn {
         let is_ready = |source: &&Source| ready.iter().any(|it| it.group == source.group);
         let count = self.sources.iter().take_while(is_ready).count();
         self.sources.truncate(count);
-        let ids = self.sources.iter().map(|it| GroupId(it.group)).collect();
+        if count == 0 {
+            return Err(ReadError::NoLeader);
+        }
         let share = Share::of_server(None).with_user(&self.user);
         let turn = groups.reads.scans.take_within(share, 1, SEARCH_WAIT_MAX);
         let (turn, all) = (turn.await.ok_or(ReadError::Busy)?, Arc::clone(groups));
@@ -214,13 +215,7 @@ impl Turn {
             let _turn = turn;
             self.scan(&all)
         });
-        let found = scanned.await.unwrap_or(Err(ReadError::Stopping))?;
-        // A replica that was released or set aside since it was chosen has looked empty.
-        let (_, reports) = positions::own(&groups.ctx, &groups.recovery, ids).await?;
-        match count == 0 || reports.iter().any(|it| it.is_recovering) {
-            true => Err(ReadError::NoLeader),
-            false => Ok(found),
-        }
+        scanned.await.unwrap_or(Err(ReadError::Stopping))
     }
 
     fn scan(&self, groups: &Groups) -> Result<Found, ReadError> {
