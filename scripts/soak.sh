@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
 
-readonly PARTS=6 SIM_SEEDS_PER_RUN=8
+readonly PARTS=6 SIM_SEEDS_PER_RUN=16
 
 if [[ ! "${1:-}" =~ ^([1-9][0-9]*)([smh])$ || ! "${2:-1}" =~ ^(0|[1-9][0-9]{0,14})$ ]]; then
     echo "soak: TIME must be a duration such as 90s, 30m or 2h, and SEED a number" >&2
@@ -41,11 +41,12 @@ properties() {
 
 simulation() {
     local first=$((seed + $1 * SIM_SEEDS_PER_RUN))
-    attempt make sim SEEDS="$first..$((first + SIM_SEEDS_PER_RUN))" ARGS="every_promise subscribers_converge"
+    attempt env ACCORD_SIM_SEEDS="$first..$((first + SIM_SEEDS_PER_RUN))" scripts/test.sh sim \
+        every_promise subscribers_converge
 }
 
 attempt scripts/test.sh rust --no-run && repeat properties
-attempt make sim ARGS=--list && repeat simulation
+attempt scripts/test.sh sim --no-run && repeat simulation
 
 skipped=""
 if cargo +nightly fuzz --version >/dev/null 2>&1; then

@@ -6,11 +6,10 @@ logs="$1" status="$2"
 # CI keeps only its output, in which a failure can be far from the end.
 readonly LINES_MAX=80
 
-# Prints the arguments that select each failed test in a suite's log, as cargo-nextest, cargo test, pytest and
-# node --test report them.
+# Prints the arguments that select each failed test in a suite's log, as cargo-nextest, pytest and node --test
+# report them.
 failed_tests() {
     sed -nE -e 's/^ *(FAIL|TIMEOUT|SIG[A-Z]+) \[[^]]*\]( \([^)]*\))? [^ ]+ ([^ ]+)$/-- --exact \3/p' \
-        -e 's/^test ([^ ]+) \.\.\. FAILED$/--exact \1/p' \
         -e 's/^(FAILED|ERROR) ([^ []+\.py[^ []*).*/\2/p' \
         -e 's/^test at (file:\/\/)?([^ ]+\.js):[0-9]+:[0-9]+$/\2/p' "$1" | awk '!seen[$0]++'
 }

@@ -9,7 +9,7 @@ LOGS = {
     "        SLOW [>120.000s] (─────────) accord::faults power_lost\n"
     "     TIMEOUT [1200.002s] ( 13/900) accord::faults broken_links\n"
     "        FAIL [   3.104s] ( 12/900) accord::it paging::last_page\n",
-    "sim": "test keys::once ... ok\ntest clocks::jump ... FAILED\n",
+    "sim": "        FAIL [  61.300s] ( 7/58) accord-raft::sim clocks::jump\n",
     "python": "FAILED tests/test_state.py::test_counter[3] - assert 1 == 2\n",
     "web": "✖ failing tests:\n\ntest at test/chat.test.js:31:1\n✖ posts a message (12ms)\n",
     "js": "a lint failed\n",
@@ -29,7 +29,7 @@ def test_the_report_ends_with_a_command_for_each_failure(tmp_path):
     assert done.stdout.split("repeat the failures\n")[1].splitlines() == [
         "  make test SUITE=rust ARGS='-- --exact paging::last_page'",
         "  make test SUITE=rust ARGS='-- --exact broken_links'",
-        "  make test SUITE=sim ARGS='--exact clocks::jump'",
+        "  make test SUITE=sim ARGS='-- --exact clocks::jump'",
         "  make test SUITE=python ARGS='tests/test_state.py::test_counter'",
         "  make test SUITE=web ARGS='test/chat.test.js'",
         "  make test SUITE=js",
