@@ -11,8 +11,9 @@ use bincode::{Decode, Encode};
 
 use super::invites::{self, InviteIds};
 use super::members::{self, ChannelIds, Relation};
+use super::rules::{self, List, Scope};
 use super::visibility::{self, Visibility};
-use super::{blocks, fingerprint, get, keys, put, rules, scan};
+use super::{Object, blocks, deletion, fingerprint, get, keys, put, scan};
 use crate::{CLOCK_ERROR_MS, MachineError, Overlay, ScanCursor, View};
 
 /// The maximum number of unfinished deletions. Each scans all channels, so a longer queue would take too long.
@@ -204,7 +205,7 @@ pub(super) fn advance(rows: &mut Overlay<'_>, now_ms: u64) -> Result<(), Machine
         Stage::Channels(_) => return Ok(()),
         Stage::Invites { after } => remove_invites(rows, user, after)?,
         Stage::Blocks => remove_blocks(rows, user)?,
-        Stage::Relations { after } => match end_relations(rows, user, after)? {
+        Stage::Relations { after } => match end_relations(rows, user, after, now_ms)? {
             None => return finish(rows, &deletion, now_ms),
             after => Stage::Relations { after },
         },
@@ -277,10 +278,20 @@ fn end_relations(
     rows: &mut Overlay<'_>,
     user: &str,
     after: Option<ChannelIds>,
+    now_ms: u64,
 ) -> Result<Option<ChannelIds>, MachineError> {
     let page = members::of_user(rows, user, None, after, STEP_ROWS_MAX)?;
     for (ids, _) in &page {
         let visibility = visibility::of(rows, &ids.0, &ids.1)?.unwrap_or(Visibility::Public);
+        let object = Object::Channel(ids.0, ids.1);
+        // No other user decides on a return to it, so the next holder of the name could read it.
+        if visibility == Visibility::Direct
+            && is_only_member(rows, user, *ids)?
+            && let Some(record) = super::record(rows, object)?
+        {
+            deletion::delete(rows, object, record, None, now_ms)?;
+            continue;
+        }
         let end = |old: Relation| {
             let mut new = old.ended(visibility);
             if let Some(former) = &mut new.member {
@@ -291,6 +302,11 @@ fn end_relations(
         members::update(rows, user, *ids, end)?.map_err(|_| MachineError::Row("relation"))?;
     }
     Ok(page.get(STEP_ROWS_MAX - 1).map(|(ids, _)| *ids))
+}
+
+fn is_only_member(view: &dyn View, user: &str, ids: ChannelIds) -> Result<bool, MachineError> {
+    let members = rules::listed(view, List::Members, Scope::Channel(ids.0, ids.1), "", 2)?;
+    Ok(matches!(&members[..], [(only, _)] if only == user))
 }
 
 fn finish(

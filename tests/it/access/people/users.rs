@@ -310,6 +310,28 @@ fn a_deletion_does_not_silence_an_agent_of_the_same_name() {
     });
 }
 
+#[test]
+fn the_next_holder_of_a_name_starts_a_new_conversation_with_an_agent() {
+    run(120, async {
+        let it = Guarded::start_as(options(1), &team_settings()).await;
+        let (cy, server) = (it.user(1, "cy"), &it.channel.server);
+        let agent = format!("{}/agents/bot", it.server());
+        ok(&it.admin, "PUT", &agent, json!({ "kind": "worker" })).await;
+        let old = open_direct(&cy, server, &["bot"]).await;
+        write(&cy, &old, json!({ "message": text("command") })).await;
+        assert_eq!(status(&it.admin, "DELETE", CY).await, 202);
+        reaches(&it.admin, json!({ "state": "done" })).await;
+        let files = Files::read(it.cluster.data_dir(1));
+        assert!(files.with(&text("command")).is_empty());
+
+        let new = open_direct(&cy, server, &["bot"]).await;
+        assert_ne!(new.channel, old.channel);
+        let messages = ok(&cy, "GET", &new.messages(), Value::Null).await;
+        assert_eq!(messages, json!([]));
+        assert_eq!(status(&cy, "GET", &old.messages()).await, 404);
+    });
+}
+
 /// Waits until the directory has a leader again.
 async fn export_starts(it: &Guarded) {
     let started = wait_until("a leader", SOON, || async {

@@ -599,6 +599,29 @@ fn a_deleted_user_leaves_no_row_with_the_name_however_many_there_were() {
 }
 
 #[test]
+fn a_deletion_takes_along_the_conversations_without_another_user() {
+    let mut directory = team(false);
+    directory.ask(&[
+        ADD,
+        create(0, Visibility::Direct, &["cy", "ada"]),
+        create(1, Visibility::Private, &["cy"]),
+        create(2, Visibility::Direct, &["ada"]),
+    ]);
+    for number in 3..CHANNELS {
+        directory.ask(&[create(number, Visibility::Direct, &["cy"])]);
+    }
+    directory.ask(&[REMOVE, DELETE_USER]);
+    finish_deletion(&mut directory);
+    for number in 0..CHANNELS {
+        let object = Object::Channel(SERVER, ids(number).1);
+        let is_deleted = deletion::is_deleted(directory.rows(), object).unwrap();
+        assert_eq!(is_deleted, number >= 3, "channel {number}");
+    }
+    let left = members::of_user(directory.rows(), "cy", None, None, 9).unwrap();
+    assert_eq!(Vec::from_iter(left.iter().map(|it| it.0)), [ids(0)]);
+}
+
+#[test]
 fn a_deletion_bans_its_user_until_it_ends_and_keeps_the_bans_of_managers() {
     let ban = |scope, is_banned| {
         let (user, change) = ("cy", rules::Change::Ban(is_banned));
