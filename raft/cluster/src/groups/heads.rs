@@ -228,11 +228,14 @@ async fn read_activity(
         |it: &Activity| exact_from_ms.is_some_and(|at_ms| (at_ms..u64::MAX).contains(&it.clock_ms));
     let late = found.iter().filter(|(_, it)| is_late(it));
     let posted = read_each(groups, late.map(|(id, _)| *id).collect(), |groups, id| {
-        let rows = sources::rows(groups, id.0)?;
+        // A replica that has just gone must not cost the response the other channels.
+        let Ok(rows) = sources::rows(groups, id.0) else {
+            return Ok(None);
+        };
         let posted_ms = channel::History::new(&rows).and_then(|it| it.last_posted_ms());
-        Ok((id.0, posted_ms.map_err(storage_error)?))
+        Ok(Some((id.0, posted_ms.map_err(storage_error)?)))
     });
-    for (id, posted_ms) in posted.await? {
+    for (id, posted_ms) in posted.await?.into_iter().flatten() {
         found.entry(id).or_default().posted_ms = posted_ms;
     }
     Ok(found)

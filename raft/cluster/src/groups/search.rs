@@ -11,6 +11,7 @@ use accord_machine::channel::PageLimit;
 use accord_machine::channel::SEARCH_SCAN_MAX;
 use accord_machine::channel::SearchQuery;
 use accord_machine::directory::PEOPLE_LEVEL;
+use accord_machine::directory::deletion::is_group_deleted;
 use accord_runtime::TimeSlice;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -160,7 +161,18 @@ fn advance(
 ) -> Result<(), ReadError> {
     let mut slice = TimeSlice::begin();
     while let Some(group) = search.next_group() {
-        let rows = sources::rows(groups, group)?;
+        let rows = match sources::rows(groups, group) {
+            Err(_)
+                if matches!(
+                    is_group_deleted(&groups.ctx.directory_rows(), group),
+                    Ok(true)
+                ) =>
+            {
+                search.skip_group();
+                continue;
+            }
+            rows => rows?,
+        };
         let flow = History::new(&rows).and_then(|history| search.step(&history, &mut work));
         let explain = |error| groups.explain(GroupId(group), storage_error(error));
         if flow.map_err(explain)?.is_break() {

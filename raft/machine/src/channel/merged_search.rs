@@ -156,6 +156,11 @@ impl MergedSearch {
         (self.cursors.peek()).is_none_or(|newest| newest.bound < self.query.before)
     }
 
+    /// Ends the search of the channel of [`MergedSearch::next_group`].
+    pub fn skip_group(&mut self) {
+        self.cursors.pop();
+    }
+
     /// Continues in the channel of [`MergedSearch::next_group`]. Subtracts the work from `work`, and breaks if that is
     /// used up.
     ///
