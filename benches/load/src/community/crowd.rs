@@ -4,6 +4,7 @@
 //! command with the tally since the previous one, and ends when its input does.
 
 use std::cell::RefCell;
+use std::collections::HashMap;
 use std::io::{self, BufRead as _, Write as _};
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::tls::Trust;
 const CONNECTING_MAX: usize = 100;
 /// The clients of a failed node reconnect within this time.
 const STORM_SPREAD: Duration = Duration::from_millis(250);
-/// The maximum time for one user to become ready.
+/// The time that one command waits for its users.
 const READY_MAX: Duration = Duration::from_secs(300);
 const READY_POLL: Duration = Duration::from_millis(10);
 const NEWCOMERS_PER_SECOND: f64 = 10.0;
@@ -58,6 +59,8 @@ pub struct Setup {
 pub enum Command {
     /// Connects the users a few at a time, and waits until all are ready.
     Connect,
+    /// Like `Connect`, and then waits until each user has the messages that any other has.
+    CatchUp,
     Disconnect,
     /// Connects all users at once, and waits until all are ready.
     Storm,
@@ -126,8 +129,10 @@ impl Crowd {
     }
 
     async fn perform(self: &Rc<Self>, command: Command) -> Result<(), Error> {
+        let deadline = Instant::now() + READY_MAX;
         match command {
-            Command::Connect => self.connect().await?,
+            Command::Connect => self.connect(deadline).await?,
+            Command::CatchUp => self.catch_up(deadline).await?,
             Command::Disconnect => self.disconnect(),
             Command::Storm => self.storm().await?,
             Command::Begin => drop(spawn_local(Rc::clone(self).act())),
@@ -174,14 +179,35 @@ impl Crowd {
             .await;
     }
 
-    async fn connect(&self) -> Result<(), Error> {
+    async fn connect(&self, deadline: Instant) -> Result<(), Error> {
         for (index, browser) in self.browsers.iter().enumerate() {
             if let Some(earlier) = index.checked_sub(CONNECTING_MAX) {
-                self.wait_ready(&self.browsers[earlier..=earlier]).await?;
+                let earlier = &self.browsers[earlier..=earlier];
+                self.wait(earlier, deadline, Browser::is_ready).await?;
             }
             browser.set(Wish::Online);
         }
-        self.wait_ready(&self.browsers).await
+        self.wait(&self.browsers, deadline, Browser::is_ready).await
+    }
+
+    /// Fails if a subscription has stopped without an error, which leaves no gap.
+    async fn catch_up(&self, deadline: Instant) -> Result<(), Error> {
+        self.connect(deadline).await?;
+        let mut furthest = HashMap::<&str, u64>::new();
+        for browser in &self.browsers {
+            for (index, next) in browser.user().expected() {
+                let known = furthest.entry(&browser.person.channels[index].channel);
+                let known = known.or_default();
+                *known = next.max(*known);
+            }
+        }
+        let has_all = |browser: &Browser| {
+            let is_current = |(index, next): (usize, u64)| {
+                furthest.get(browser.person.channels[index].channel.as_str()) <= Some(&next)
+            };
+            browser.is_ready() && browser.user().expected().all(is_current)
+        };
+        self.wait(&self.browsers, deadline, has_all).await
     }
 
     pub fn disconnect(&self) {
@@ -197,18 +223,23 @@ impl Crowd {
                 .await;
             browser.set(Wish::Online);
         }
-        self.wait_ready(&self.browsers).await
+        self.wait(&self.browsers, began + READY_MAX, Browser::is_ready)
+            .await
     }
 
-    async fn wait_ready(&self, browsers: &[Rc<Browser>]) -> Result<(), Error> {
-        let deadline = Instant::now() + READY_MAX;
+    async fn wait(
+        &self,
+        browsers: &[Rc<Browser>],
+        deadline: Instant,
+        is_done: impl Fn(&Browser) -> bool,
+    ) -> Result<(), Error> {
         for browser in browsers {
-            while !browser.is_ready() {
+            while !is_done(browser) {
                 if Instant::now() > deadline {
                     let (name, errors) =
                         (&browser.person.name, self.take_tally().summarize().errors);
                     return Err(format!(
-                        "{name} is not ready after {READY_MAX:?}; errors: {errors:?}"
+                        "{name} has not caught up after {READY_MAX:?}; errors: {errors:?}"
                     )
                     .into());
                 }

@@ -16,8 +16,10 @@ use super::site::Site;
 use super::tally::Summary;
 use super::{Error, Settings, table};
 
-/// Errors that no fault explains: a gap or a repeat among a channel's messages, or an unreadable response.
-const VIOLATIONS: [&str; 2] = ["out of order", "malformed"];
+/// Errors that no fault explains: a gap or a repeat among a channel's messages, an unreadable response, or status 500.
+const VIOLATIONS: [&str; 3] = [": out of order", "malformed", ": 500"];
+/// The frames that show that the users, and then the visitors, have achieved something.
+const REQUIRED_FRAMES: [&[&str]; 2] = [&["ack", "message"], &["joined"]];
 
 pub struct Load<'a> {
     settings: &'a Settings,
@@ -91,7 +93,7 @@ impl<'a> Load<'a> {
     /// Waits until every user has reconnected and caught up.
     async fn end(&mut self) -> Result<Vec<Summary>, Error> {
         let mut residents = self.residents.take().ok_or("it has not started")?;
-        let mut seen = vec![residents.users.perform(Command::Connect).await?];
+        let mut seen = vec![residents.users.perform(Command::CatchUp).await?];
         seen.extend(residents.report_visitors().await?);
         for (name, seen) in ["Community", "Visitors"].into_iter().zip(&seen) {
             (self.say)(&table::operations_of(name, seen));
@@ -115,17 +117,22 @@ impl Companion for Load<'_> {
     fn stop(&mut self) -> LocalBoxFuture<'_, Vec<String>> {
         Box::pin(async {
             match self.end().await {
-                Ok(seen) => seen.iter().flat_map(violations).collect(),
+                Ok(seen) => (seen.iter().zip(REQUIRED_FRAMES))
+                    .flat_map(|(seen, required)| violations(seen, required))
+                    .collect(),
                 Err(error) => vec![format!("the community: {error}")],
             }
         })
     }
 }
 
-fn violations(seen: &Summary) -> impl Iterator<Item = String> {
+fn violations(seen: &Summary, required: &[&str]) -> Vec<String> {
     let errors = seen.errors.iter();
-    let violations = errors.filter(|(label, _)| VIOLATIONS.iter().any(|it| label.ends_with(it)));
-    violations.map(|(label, count)| format!("the community saw {count} × {label}"))
+    let errors = errors.filter(|(label, _)| VIOLATIONS.iter().any(|it| label.contains(it)));
+    let errors = errors.map(|(label, count)| format!("the community saw {count} × {label}"));
+    let missing = required.iter().filter(|it| !seen.frames.contains_key(**it));
+    let missing = missing.map(|kind| format!("the community received no \"{kind}\" frame"));
+    errors.chain(missing).collect()
 }
 
 #[cfg(test)]
@@ -138,7 +145,13 @@ mod tests {
         let mut tally = Tally::default();
         tally.count_error(Operation::Post, "503 unavailable");
         tally.count_error(Operation::Delivery, "out of order");
-        let found: Vec<_> = violations(&tally.summarize()).collect();
-        assert_eq!(found, ["the community saw 1 × delivery: out of order"]);
+        tally.count_error(Operation::Search, "500 internal");
+        tally.count_frame("message", 100);
+        let expected = [
+            "the community saw 1 × delivery: out of order",
+            "the community saw 1 × search: 500 internal",
+            "the community received no \"ack\" frame",
+        ];
+        assert_eq!(violations(&tally.summarize(), REQUIRED_FRAMES[0]), expected);
     }
 }

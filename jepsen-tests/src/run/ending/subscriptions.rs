@@ -24,6 +24,7 @@ use crate::workload::rest::PAGE_MAX;
 use crate::workload::subscriptions::path;
 
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
+const READ_ATTEMPTS_MAX: u32 = 3;
 
 #[derive(Deserialize)]
 struct State {
@@ -94,7 +95,16 @@ pub(crate) async fn read_all(api: &Api) -> Result<Vec<Snapshot>, ApiError> {
                 server: server.id.clone(),
                 channel: channel.id,
             };
-            snapshots.push(read(api, channel).await?);
+            // One failure must not cost the reads of thousands of channels.
+            let mut attempts = 1;
+            let snapshot = loop {
+                match read(api, channel.clone()).await {
+                    Err(_) if attempts < READ_ATTEMPTS_MAX => moment(ATTEMPT_PAUSE).await,
+                    read => break read?,
+                }
+                attempts += 1;
+            };
+            snapshots.push(snapshot);
         }
     }
     Ok(snapshots)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{LOOK_EVERY, STEP_WITHIN, repair_within};
+use super::{LOOK_EVERY, repair_within};
 use crate::client::api::Api;
 use crate::client::wire::{ChannelView, ClusterView};
 use crate::history::{History, Outcome};
@@ -28,7 +28,7 @@ pub async fn check_ending(world: &World, context: &Context, settings: &Settings,
     let apis = world.cluster().apis(&world.cluster().ids());
     let checked = async {
         Box::pin(scrub(&apis, repair_within(settings))).await?;
-        Box::pin(compare_copies(&apis, context)).await
+        Box::pin(compare_copies(&apis, context, repair_within(settings))).await
     };
     match checked.await {
         Ok(channels) => say(&format!(
@@ -73,8 +73,12 @@ fn found_nothing(nodes: &[u64], before: &ClusterView, after: &ClusterView) -> Re
 }
 
 /// Returns the number of channels.
-async fn compare_copies(apis: &[Api], context: &Context) -> Result<usize, Failure> {
-    let placed = wait_until("correct placements", STEP_WITHIN, || {
+async fn compare_copies(
+    apis: &[Api],
+    context: &Context,
+    within: Duration,
+) -> Result<usize, Failure> {
+    let placed = wait_until("correct placements", within, || {
         membership::check_placements(apis, COPIES as u64)
     });
     let count = Box::pin(placed).await?;
