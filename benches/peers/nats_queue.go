@@ -12,9 +12,9 @@ import (
 
 const (
 	queueName = "peers"
-	// cumulativeAckEvery is the number of messages per acknowledgement in a backlog. It equals the size
+	// cumulativeAckEvery is the number of messages per acknowledgement in a backlog. It is about the size
 	// of Accord's batches.
-	cumulativeAckEvery = 1000
+	cumulativeAckEvery = 2000
 )
 
 // natsQueue has one stream with a subject for each channel, and a durable pull consumer. Both have

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use accord_raft::Node;
 use accord_raft::NodeState;
+use accord_raft::NotReady;
 use accord_raft::Roster;
 use tokio::sync::watch;
 
@@ -90,6 +91,17 @@ impl App {
             return Err("this node is stopping".to_owned());
         }
         self.node.ready().map_err(|why| why.to_string())
+    }
+
+    /// Fails if this node is cut off. A worker would take its empty response for a lack of work, and never leave it.
+    pub fn require_majority(&self) -> Result<(), Problem> {
+        match self.node.caught_up() {
+            Err(why @ (NotReady::NoMajority { .. } | NotReady::Unreached(_))) => {
+                let detail = format!("This node cannot see all work: {why}. Try another node.");
+                Err(Problem::new(Kind::UNAVAILABLE, detail))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 }
 

@@ -170,8 +170,7 @@ pub async fn pull(
         let subscription = find(app, named).await?;
         check_rights(app, caller, named.scope, &subscription.selection).await?;
         if subscription.selection.endpoint.is_some() {
-            let detail =
-                "The subscription has an \"endpoint\". Remove that with PUT in order to pull.";
+            let detail = "The subscription has an \"endpoint\". Define it again without one in order to pull.";
             return Err(Problem::new(kind::PUSHED, detail));
         }
         let deadline = end.min(Instant::now() + CHECK_INTERVAL);
@@ -180,8 +179,11 @@ pub async fn pull(
             _ = phase.wait_for(|phase| *phase != Phase::Running) => return Err(Problem::stopping()),
             batches = Box::pin(app.node.pull(&subscription, pull, deadline, memory)) => batches,
         };
-        if batches.is_empty() && Instant::now() < end {
-            continue;
+        if batches.is_empty() {
+            app.require_majority()?;
+            if Instant::now() < end {
+                continue;
+            }
         }
         // A right may have ended during the wait.
         if let Err(problem) = check_rights(app, caller, named.scope, &subscription.selection).await

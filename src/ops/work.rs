@@ -75,7 +75,7 @@ pub async fn claim(
             ticket = app.node.next_job(topic, deadline) => ticket,
         };
         let Some(ticket) = ticket else {
-            return Ok(None);
+            return app.require_majority().map(|()| None);
         };
         // The right and the definition may have changed during the wait.
         if caller.name().is_some() {

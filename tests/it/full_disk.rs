@@ -4,9 +4,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use accord_jepsen::{
-    Api, ApiError, ChannelRef, Cluster, Message, Oddity, post_until_acknowledged, wait_until,
+    Api, ApiError, ChannelRef, Cluster, ClusterOptions, Message, Oddity, RaftOptions,
+    post_until_acknowledged, wait_until,
 };
+use serde_json::{Value, json};
 
+use crate::hibernation::asleep;
+use crate::subscriptions::{Worker, summary};
 use crate::support::{SOON, options, run};
 use crate::writer::{Writer, assert_kept, fill, read_whole, wait_caught_up};
 
@@ -78,6 +82,10 @@ struct Full {
 
 impl Full {
     async fn start() -> Option<Full> {
+        Full::start_as(options(3)).await
+    }
+
+    async fn start_as(mut options: ClusterOptions) -> Option<Full> {
         if !rustix::process::geteuid().is_root() {
             accord_jepsen::skip("only root can mount a small file system");
             return None;
@@ -93,7 +101,6 @@ impl Full {
                 }
             }
         }
-        let mut options = options(3);
         let free_bytes_min = ("ACCORD_FREE_BYTES_MIN", FREE_BYTES_MIN.to_string());
         options.environment = vec![(free_bytes_min.0.to_owned(), free_bytes_min.1)];
         let cluster = Cluster::prepare(options).unwrap();
@@ -212,6 +219,65 @@ fn writes_are_refused_while_most_disks_are_full_and_go_on_when_space_is_freed() 
             assert!(cluster.is_running(node));
             wait_caught_up(&cluster.api(node), &channel, &whole).await;
         }
+    });
+}
+
+#[test]
+fn a_user_is_deleted_while_most_disks_are_full() {
+    run(300, async {
+        let Some(full) = Full::start().await else {
+            return;
+        };
+        let (cluster, api) = (&full.cluster, full.cluster.api(1));
+        let channel = api.new_channel().await.unwrap();
+        wait_taken(cluster, 1, &channel).await;
+        for node in [2, 3] {
+            full.disk(node).fill(FREE_BYTES_MIN - 4 * MEBIBYTE);
+        }
+        wait_refused(cluster, 1, &channel).await;
+        let requested = api.send("DELETE", "/api/users/bob", &[], String::new());
+        let requested = requested.await.unwrap();
+        assert_eq!(requested.status, 202, "{}", requested.text());
+        let finished = wait_until("the deletion", SOON * 6, || async {
+            let response = api.get("/api/users/bob/deletion").await.unwrap();
+            let found: Value = response.json().unwrap();
+            let is_deleted = found["deleted_at"].is_number();
+            is_deleted.then(|| found.clone()).ok_or(found.to_string())
+        });
+        assert_eq!(finished.await.unwrap()["messages"], 1);
+    });
+}
+
+#[test]
+fn a_subscription_receives_a_sleeping_channel_whose_leader_has_a_full_disk() {
+    run(300, async {
+        let raft = RaftOptions {
+            idle_ms: Some(300),
+            ..RaftOptions::default()
+        };
+        let Some(full) = Full::start_as(ClusterOptions { raft, ..options(3) }).await else {
+            return;
+        };
+        let (cluster, api) = (&full.cluster, full.cluster.api(1));
+        let definition = json!({ "types": ["message"] });
+        let worker = Worker::create(&api, "/api/subscriptions/w", definition).await;
+        let channel = api.new_channel().await.unwrap();
+        api.post(&channel, "ann", "last").await.unwrap();
+        let leader = api.leader_of(&channel, SOON).await.unwrap();
+        asleep(&cluster.apis(&cluster.ids())).await;
+        full.disk(leader).fill(FREE_BYTES_MIN / 2 - 4 * MEBIBYTE);
+        let noticed = wait_until("a full disk", SOON, || async {
+            let api = cluster.api(leader);
+            let free = api.metric("accord_storage_free_bytes").await.unwrap();
+            let is_full = free < (FREE_BYTES_MIN / 2) as f64;
+            is_full.then_some(()).ok_or(format!("{free} bytes"))
+        });
+        noticed.await.unwrap();
+
+        let worker = worker.through(&cluster.api(cluster.others(leader)[0]));
+        let batches = worker.pull(json!({})).await;
+        assert_eq!(summary(&batches[0]), ["message last"]);
+        worker.ack(&batches).await;
     });
 }
 

@@ -1,6 +1,6 @@
 //! Subscriptions beside hibernation, failovers, restarts and restores.
 
-use accord_jepsen::Api;
+use accord_jepsen::{Api, wait_until};
 use serde_json::json;
 
 use super::{Worker, receipts, room, summary};
@@ -34,6 +34,27 @@ fn a_sleeping_channel_is_delivered_without_its_leader() {
         rest.retain(|event| event != "message first");
         assert_eq!(rest, ["message last"]);
         assert_eq!(worker.ok("GET", "", json!(null)).await["complete"], false);
+    });
+}
+
+#[test]
+fn a_node_without_a_majority_sends_workers_away() {
+    run(120, async {
+        let cluster = own_cluster(3).await;
+        let api = cluster.api(1);
+        Worker::create(&api, PATH, json!({})).await;
+        let agent = Worker::create(&api, "/api/agents/bot", json!({ "kind": "worker" })).await;
+        for node in [2, 3] {
+            cluster.kill(node).unwrap();
+        }
+        for path in [format!("{PATH}/pull"), format!("{}/claim", agent.path)] {
+            let refused = wait_until(&path, SOON, || async {
+                let response = api.send("POST", &path, &[], String::new()).await.unwrap();
+                let is_refused = response.status == 503 && response.text().contains("no majority");
+                is_refused.then_some(()).ok_or(response.text())
+            });
+            refused.await.unwrap();
+        }
     });
 }
 

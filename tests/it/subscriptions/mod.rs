@@ -362,6 +362,32 @@ fn a_stalled_subscription_gets_a_gap_and_a_new_one_starts_afresh() {
 }
 
 #[test]
+fn small_messages_fill_a_batch_beyond_a_page() {
+    run(120, async {
+        let cluster = own_cluster(1).await;
+        let room = room(&cluster.api(1)).await;
+        let mut socket = room.api.connect(&room.channel, "ann").await.unwrap();
+        for _ in 0..50 {
+            socket.send_copies(&"x".repeat(128), 50).await.unwrap();
+            for _ in 0..50 {
+                socket.ack().await.unwrap();
+            }
+        }
+        let definition = json!({ "from": "start", "types": ["message"] });
+        let worker = Worker::create(&room.api, "/api/subscriptions/w", definition).await;
+        let mut seqs = Vec::new();
+        for sizes in [2_000..=2_048, 452..=500] {
+            let batches = worker.pull(json!({ "events_max": 10_000 })).await;
+            let events = batches[0]["events"].as_array().unwrap();
+            assert!(sizes.contains(&events.len()), "{} events", events.len());
+            seqs.extend(events.iter().map(|it| it["seq"].as_u64().unwrap()));
+            worker.ack(&batches).await;
+        }
+        assert!(seqs.into_iter().eq(1..=2_500));
+    });
+}
+
+#[test]
 fn a_backfill_has_one_snapshot_of_the_state() {
     run(180, async {
         let cluster = own_cluster(1).await;

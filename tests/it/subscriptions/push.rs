@@ -62,6 +62,24 @@ fn a_batch_is_pushed_until_its_endpoint_accepts_it() {
 }
 
 #[test]
+fn a_changed_selection_applies_to_the_next_push() {
+    run(120, async {
+        let stage = Stage::new(1, "").await;
+        let room = room(&stage.cluster.api(1)).await;
+        let selecting = |kind| json!({ "endpoint": "sink", "types": [kind] });
+        let worker = Worker::create(&room.api, PATH, selecting("deleted")).await;
+        room.post(&["skipped"]).await;
+        worker.wait_behind(0).await;
+        // The pusher now waits with the old selection.
+        worker.ok("PUT", "", selecting("message")).await;
+        room.post(&["wanted"]).await;
+        let call = stage.call().await;
+        assert_eq!(summary(&call.json()["batches"][0]), ["message wanted"]);
+        call.respond(204, "").await;
+    });
+}
+
+#[test]
 fn push_waits_for_the_resume_after_a_restore() {
     run(180, async {
         let (stage, backups) = (Stage::new(1, "").await, Backups::new());

@@ -31,6 +31,8 @@ use crate::groups::group::Replica;
 
 /// The maximum number of messages per read.
 pub(crate) const MESSAGES_MAX: usize = 1_000;
+/// The same for a replay. A subscription's batch costs a round trip and a commit, so small messages fill larger ones.
+const REPLAY_EVENTS_MAX: usize = 10_000;
 /// A read ends once its texts reach this size. The caller continues from the last message.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A read of at most this much text runs on the task's own thread, and reserves its memory afterwards. So each
@@ -159,7 +161,9 @@ pub(crate) async fn answer(
             return Ok(Answer::Needs(needed));
         }
         let found = read.run(pools, memory.share(), is_large).await?;
-        if read.bytes_max == page_max || page_bytes(&found) < read.bytes_max {
+        // A longer replay is not worth reading again.
+        let is_long = found.messages.len() + found.changes.len() > MESSAGES_MAX;
+        if is_long || read.bytes_max == page_max || page_bytes(&found) < read.bytes_max {
             return Ok(Answer::within(Some(memory), found));
         }
         read.bytes_max = page_max.min(GROWTH * read.bytes_max);
@@ -372,7 +376,10 @@ fn run(
                 Query::ReplayAfterSnapshot { state_at, .. } => state_at.max(replay.after),
                 _ => replay.after,
             };
-            let limit = limit(replay.limit);
+            let limit = PageLimit {
+                items: replay.limit.min(REPLAY_EVENTS_MAX),
+                bytes: bytes_max,
+            };
             let Committed {
                 through,
                 messages,
