@@ -138,18 +138,22 @@ impl Caller {
             self.inherited_rights(access, scope)?,
             self.borrowed_name(access, scope),
         );
+        let rules = match borrowed.or(self.user()) {
+            Some(user) => access.all_rules(user, Some(server)).await?,
+            None => Vec::new(),
+        };
+        let enters = |rule: &Rule| rule.rights != 0 && [Scope::All, scope].contains(&rule.scope);
+        let is_for_outsider = borrowed.is_some()
+            && !rules.iter().any(enters)
+            && access.node.is_members_only(server)?;
         let is_everyone = self.is_anonymous_manager(access);
         let inherits = |visibility: &Visibility| match visibility {
-            Visibility::Public => rights.allow(Right::Read),
+            Visibility::Public => rights.allow(Right::Read) && !is_for_outsider,
             _ if borrowed.is_some() => false,
             Visibility::Private => is_everyone || rights.allow(Right::Manage),
             Visibility::Direct => {
                 is_everyone || rights.allow(Right::Impersonate) && rights.allow(Right::Read)
             }
-        };
-        let rules = match borrowed.or(self.user()) {
-            Some(user) => access.all_rules(user, Some(server)).await?,
-            None => Vec::new(),
         };
         Ok(ChannelCandidates {
             inherited: Visibility::ALL.into_iter().filter(inherits).collect(),

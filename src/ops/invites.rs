@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use data_encoding::BASE64URL_NOPAD;
 use ring::rand::SystemRandom;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use sha2::Digest as _;
 use sha2::Sha256;
 
@@ -52,6 +53,10 @@ pub struct Limits {
     expires_at: Option<u64>,
     #[serde(alias = "usesMax", alias = "max_uses", alias = "maxUses")]
     uses_max: Option<u32>,
+    /// The names of the command line's options, which are refused.
+    #[serde(alias = "expiresIn")]
+    expires_in: Option<IgnoredAny>,
+    uses: Option<u32>,
 }
 
 /// Returns a new invitation and its code.
@@ -61,13 +66,18 @@ pub async fn create(
     server: Id,
     limits: Limits,
 ) -> Result<(Invite, String), Problem> {
+    if limits.expires_in.is_some() || limits.uses.is_some_and(|uses| uses > 0) {
+        return Err(Problem::bad_request(
+            "An invitation's limits are the fields \"expires_at\" and \"uses_max\", not \"expires_in\" and \"uses\".",
+        ));
+    }
     let now_ms = app.node.now_ms();
     if limits
         .expires_at
         .is_some_and(|at| at <= now_ms || at > LIMIT_MAX)
     {
         return Err(Problem::bad_request(
-            "The field \"expires_at\" must be in the future; it is Unix time in milliseconds.",
+            "The field \"expires_at\" must be a future Unix time in milliseconds, below 2^53.",
         ));
     }
     if limits.uses_max == Some(0) {

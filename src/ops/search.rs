@@ -15,6 +15,7 @@ use super::lists::ChannelList;
 use super::server_members;
 use super::server_members::read_failed;
 use crate::access::Caller;
+use crate::access::rights::Scope;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 
@@ -36,6 +37,11 @@ pub async fn in_server(
     memory: &mut ReadMemory,
 ) -> Result<Matches, Problem> {
     server_members::require_level(app).await?;
+    // A list ignores a name that the caller may not use. Here the caller would take its own matches for that user's.
+    if let Some(user) = caller.acting_user() {
+        let scope = Scope::Server(server.into_bytes());
+        caller.require_user(&app.access, user, scope).await?;
+    }
     let list = ChannelList::new(Arc::clone(app), caller, server, consistency).await?;
     let (mut listed, mut after, mut turn) = (Vec::new(), None, None);
     loop {

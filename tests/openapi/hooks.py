@@ -86,7 +86,7 @@ RULES_BEYOND_SCHEMAS = [
     "key was used for another request",
     "index was used for another append",
     "days ahead",
-    "must be in the future",
+    "must be a future Unix time",
     "The oldest message kept is",
     "Threads do not nest",
     "between the channel's last timestamp",

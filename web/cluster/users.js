@@ -121,7 +121,7 @@ async function* exportPages(session, path, signal) {
       failures = 0;
       yield items;
     } catch (error) {
-      const isFinal = error instanceof AccordError && ![429, 503].includes(error.status);
+      const isFinal = error instanceof AccordError && ![429, 502, 503, 504].includes(error.status);
       if (isFinal || signal.aborted || ++failures > RETRIES_MAX) throw error;
       await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
     }

@@ -130,8 +130,11 @@ pub async fn invites(nodes: &Nodes, output: Output, options: InvitesOptions) -> 
             Value::Null => text(&invite["uses"]),
             most => format!("{} of {most}", invite["uses"]),
         };
-        let expires = invite["expires_at"].as_u64();
-        let expires = expires.map_or_else(|| "never".to_owned(), accord_raft::utc);
+        let expires = match invite["expires_at"].as_u64() {
+            None => "never".to_owned(),
+            Some(at) if at <= unix_ms_after(Duration::ZERO) => accord_raft::utc(at) + " (expired)",
+            Some(at) => accord_raft::utc(at),
+        };
         [
             text(&invite["id"]),
             uses,
@@ -179,9 +182,17 @@ pub async fn inbox(nodes: &Nodes, output: Output, options: InboxOptions) -> Resu
     let items: Vec<Value> = nodes.fetch(&Request::get(path)).await?.into_body();
     let row = |item: &Value| {
         let last = &item["last_message"];
-        let start: String = text(&last["message"]).chars().take(PREVIEW_CHARS).collect();
-        let [name, unread, mentions] =
+        let start: String = match last["deleted"] == true {
+            true => "(deleted)".to_owned(),
+            false => text(&last["message"]).chars().take(PREVIEW_CHARS).collect(),
+        };
+        let [name, mut unread, mentions] =
             ["name", "unread", "mentions"].map(|field| text(&item[field]));
+        for (field, remark) in [("marked_unread", " (marked)"), ("muted", " (muted)")] {
+            if item[field] == true {
+                unread += remark;
+            }
+        }
         [name, unread, mentions, text(&last["username"]), start]
     };
     let columns = ["CHANNEL", "UNREAD", "MENTIONS", "FROM", "LAST MESSAGE"];

@@ -55,6 +55,9 @@ fn push_folded(char: char, out: &mut String) {
         'Ħ' | 'ħ' => out.push('h'),
         'Ł' | 'ł' => out.push('l'),
         'Ø' | 'ø' => out.push('o'),
+        // Nor these ligatures, which many keyboards lack.
+        'Æ' | 'æ' => out.push_str("ae"),
+        'Œ' | 'œ' => out.push_str("oe"),
         // The detour through upper case unifies letters such as "ß" and "ss", or the two forms of sigma.
         _ => {
             let upper = char.to_lowercase().flat_map(char::to_uppercase);
@@ -98,6 +101,7 @@ mod tests {
             ("re\u{301}sume\u{301}", "résumé"),
             ("Đà Nẵng", "da nang"),
             ("Łódź", "lodz"),
+            ("Œuvre, Cæsar", "oeuvre, caesar"),
             ("ＡＰＩ", "api"),
             ("ｶﾞｲﾄﾞ", "ガイド"),
             ("東京\u{3000}会議", "会議 東京"),

@@ -67,6 +67,8 @@ fn a_refusal_names_its_cause() {
         for limits in [
             json!({ "expires_at": now() + 60 }),
             json!({ "uses_max": 0 }),
+            json!({ "uses": 1 }),
+            json!({ "expires_in": "7d" }),
             json!([null, 1]),
             json!({ "max_uses": -1 }),
         ] {

@@ -70,7 +70,15 @@ fn a_search_covers_the_channels_that_admit_the_caller_from_any_node_and_wakes_no
                 "{bad}"
             );
         }
+        assert_eq!(status(&bea, "GET", &for_ada).await, 403);
         it.admit_only(&["ada"]).await;
+        assert_eq!(field(&it.admin, &for_ada, "message").await, of_bea);
+        for list in [
+            format!("{search}?q=n&username=guest"),
+            format!("{}/channels?username=guest", it.server()),
+        ] {
+            assert_eq!(ok(&it.admin, "GET", &list, Value::Null).await, json!([]));
+        }
         done(&it.admin, "DELETE", &format!("{}/members/ada", it.server())).await;
         assert_eq!(status(&ada, "GET", &format!("{search}?q=n")).await, 403);
     });
