@@ -1,6 +1,7 @@
 //! A group's rows in the store, as the state machines see them.
 
 use std::ops::Bound;
+use std::ops::Range;
 
 use accord_machine::Row;
 use accord_machine::View;
@@ -75,6 +76,10 @@ impl View for SnapshotRows {
     fn entry(&self, log_index: u64) -> Result<Option<Bytes>, ViewError> {
         let entry = self.0.entry(log_index).map_err(ViewError::new)?;
         Ok(entry.map(|entry| entry.payload))
+    }
+
+    fn entries(&self, indexes: Range<u64>, order: Order) -> Vec<(u64, Bytes)> {
+        self.0.read_ahead(indexes, order)
     }
 }
 

@@ -100,6 +100,12 @@ pub trait View {
     fn entry(&self, _log_index: u64) -> Result<Option<Bytes>, ViewError> {
         Err(ViewError::new("this view has no log"))
     }
+
+    /// Reads entries ahead, which is faster than one at a time. It starts at one end of `indexes`, and may stop anywhere.
+    /// The caller reads the rest with [`View::entry`], which also reports the errors.
+    fn entries(&self, _indexes: Range<u64>, _order: Order) -> Vec<(u64, Bytes)> {
+        Vec::new()
+    }
 }
 
 /// A storage error that occurred while reading rows.

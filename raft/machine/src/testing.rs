@@ -68,6 +68,15 @@ impl View for Rows {
         Ok(self.log.get(&log_index).cloned())
     }
 
+    /// Stops early, as storage does at its size limit.
+    fn entries(&self, indexes: std::ops::Range<u64>, order: Order) -> Vec<(u64, Bytes)> {
+        let entries = (self.log.range(indexes)).map(|(index, payload)| (*index, payload.clone()));
+        match order {
+            Order::Ascending => entries.take(5).collect(),
+            Order::Descending => entries.rev().take(5).collect(),
+        }
+    }
+
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ViewError> {
         Ok(self.table(table).get(key).cloned())
     }

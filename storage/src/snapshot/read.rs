@@ -1,6 +1,8 @@
 //! Reads single rows, row ranges and log entries from a snapshot.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
+
+use bytes::Bytes;
 
 use super::{Inner, Snapshot};
 use crate::engine::Family;
@@ -8,6 +10,9 @@ use crate::error::Error;
 use crate::read::{self, Row};
 use crate::types::{Entry, Order, Table};
 use crate::{inline_rows, keys, records};
+
+/// The size of the payloads at which a read ahead ends.
+const READ_AHEAD_BYTES: usize = 64 << 10;
 
 impl Snapshot {
     /// Returns the value of a row.
@@ -75,6 +80,42 @@ impl Snapshot {
         entry
             .map(Some)
             .inspect_err(|error| inner.held.borrow_owner().alarm.check(error))
+    }
+
+    /// Returns the indexes and payloads of the first few applied entries in `indexes`, in the given order. It stops at an
+    /// error, which [`Snapshot::entry`] reports once that entry is needed.
+    pub fn read_ahead(&self, indexes: Range<u64>, order: Order) -> Vec<(u64, Bytes)> {
+        let (inner, mut found) = (&*self.inner, Vec::new());
+        let (Some(applied), Some((generation, run_end))) =
+            (inner.applied, inner.layout.log_run(indexes.start))
+        else {
+            return found;
+        };
+        let key = |index| keys::entry(inner.id, generation, index).to_vec();
+        let end = indexes.end.min(applied.index.saturating_add(1));
+        // Only one generation's entries are adjacent.
+        if end > run_end {
+            return found;
+        }
+        let (core, view) = (inner.held.borrow_owner(), inner.held.borrow_dependent());
+        let mut rows = (core.engine).scan_at(view, Family::Log, key(indexes.start), key(end));
+        match order {
+            Order::Ascending => rows.seek_to_first(),
+            Order::Descending => rows.seek_to_last(),
+        }
+        let mut bytes = 0;
+        while let Ok(Some((key, record))) = rows.item()
+            && let Some(index) = keys::entry_index(key)
+            && let Ok(entry) = records::decode_entry(index, Bytes::copy_from_slice(record))
+        {
+            bytes += entry.payload.len();
+            found.push((index, entry.payload));
+            if bytes >= READ_AHEAD_BYTES {
+                break;
+            }
+            rows.step(order == Order::Ascending);
+        }
+        found
     }
 }
 

@@ -43,11 +43,13 @@ fn a_node_without_a_majority_sends_workers_away() {
         let cluster = own_cluster(3).await;
         let api = cluster.api(1);
         Worker::create(&api, PATH, json!({})).await;
-        let agent = Worker::create(&api, "/api/agents/bot", json!({ "kind": "worker" })).await;
+        let server = api.create_server("team").await.unwrap().id;
+        let agent = format!("/api/servers/{server}/agents/bot");
+        Worker::create(&api, &agent, json!({ "kind": "worker" })).await;
         for node in [2, 3] {
             cluster.kill(node).unwrap();
         }
-        for path in [format!("{PATH}/pull"), format!("{}/claim", agent.path)] {
+        for path in [format!("{PATH}/pull"), format!("{agent}/claim")] {
             let refused = wait_until(&path, SOON, || async {
                 let response = api.send("POST", &path, &[], String::new()).await.unwrap();
                 let is_refused = response.status == 503 && response.text().contains("no majority");

@@ -40,7 +40,7 @@ pub const SEARCH_CHANNELS_MAX: usize = 20_000;
 
 /// The number of turns in the pool `scans`, and the time, after which a node ends its page. A turn does as much as a
 /// search of one channel. Every page has to find its place in each channel first, so a shorter one would be wasteful.
-/// That takes one step per channel, whose turns do not count.
+/// That takes one step per channel, whose turns and time do not count.
 const TURNS_MAX: usize = 20;
 const TIME_MAX: Duration = Duration::from_secs(1);
 /// The timeout for a peer's page, which may include a catch-up and waits for turns.
@@ -137,9 +137,10 @@ impl Scan {
         }
         let channels: Vec<_> = ready.iter().map(|it| (it.group, it.channel)).collect();
         let mut search = MergedSearch::new(self.query, &channels);
-        let (end, mut turns) = (Instant::now() + TIME_MAX, 0);
+        let (mut end, mut turns) = (None, 0);
         while search.next_group().is_some()
-            && (!search.has_advanced() || turns < TURNS_MAX && Instant::now() < end)
+            && turns < TURNS_MAX
+            && end.is_none_or(|end| Instant::now() < end)
         {
             let (turn, groups) = (take_turn(groups, share).await?, Arc::clone(groups));
             let advanced = accord_runtime::blocking(move || {
@@ -148,7 +149,10 @@ impl Scan {
                 advance(&groups, &mut search, SEARCH_SCAN_MAX).map(|()| search)
             });
             search = advanced.await.unwrap_or(Err(ReadError::Stopping))?;
-            turns += usize::from(search.has_advanced());
+            if search.has_advanced() {
+                end.get_or_insert(Instant::now() + TIME_MAX);
+                turns += 1;
+            }
         }
         Ok(search.finish())
     }

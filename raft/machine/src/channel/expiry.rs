@@ -1,6 +1,7 @@
 //! Finds the messages that a retention policy no longer keeps.
 
 use super::index::{index_at, messages_of};
+use super::message::Message;
 use super::{Head, head};
 use crate::directory::settings::Retention;
 use crate::{MachineError, Pos, View};
@@ -46,10 +47,13 @@ pub(super) fn last_before(
 ) -> Result<u64, MachineError> {
     let mut high = head.seq;
     while low < high {
-        let middle = high - (high - low) / 2;
-        match timestamp(view, middle)? < cutoff_ms {
-            true => low = middle,
-            false => high = middle - 1,
+        // Each step decodes a whole entry, so it uses all of its messages.
+        for message in entry_messages(view, high - (high - low) / 2)? {
+            match message.timestamp_ms < cutoff_ms {
+                _ if !(low + 1..=high).contains(&message.seq) => {}
+                true => low = message.seq,
+                false => high = message.seq - 1,
+            }
         }
     }
     Ok(low)
@@ -57,8 +61,14 @@ pub(super) fn last_before(
 
 /// Reads the timestamp from the log, because an imported message is older than its index row.
 pub(super) fn timestamp(view: &dyn View, seq: u64) -> Result<u64, MachineError> {
+    let messages = entry_messages(view, seq)?;
+    Ok(messages[(seq - messages[0].seq) as usize].timestamp_ms)
+}
+
+/// Returns the consecutive messages of the log entry that has `seq`.
+fn entry_messages(view: &dyn View, seq: u64) -> Result<Vec<Message>, MachineError> {
     let (first, row) = index_at(view, Pos::of(seq))?.ok_or(MachineError::Row("message index"))?;
     let messages = messages_of(first, &row, &row.payload(view)?)?;
-    let message = messages.iter().find(|message| message.seq == seq);
-    Ok(message.ok_or(row.damaged_entry())?.timestamp_ms)
+    let has_it = messages.iter().any(|message| message.seq == seq);
+    has_it.then_some(messages).ok_or(row.damaged_entry())
 }

@@ -12,6 +12,7 @@ use accord_types::{Order, Table};
 use super::index::{index_at, index_from, index_up_to, messages_of};
 use super::message::Message;
 use super::message_row::{self, MessageRow};
+use super::read_ahead::ReadAhead;
 use super::{Head, keys, threads};
 use crate::{MachineError, Pos, Row, View};
 
@@ -181,6 +182,7 @@ impl<'v> History<'v> {
             Order::Ascending => from.max(*retained.start()),
             Order::Descending => from.min(*retained.end()),
         };
+        let begin = next;
         let mut scan_rows = expected.clamp(1, ROWS_PER_SCAN_MAX);
         let mut rows = MessageRows::new(&self.head, order, scan_rows);
         while retained.contains(&next) {
@@ -188,13 +190,15 @@ impl<'v> History<'v> {
                 Order::Ascending => index_from(self.view, Pos::of(next), scan_rows)?,
                 Order::Descending => index_up_to(self.view, Pos::of(next), scan_rows)?,
             };
-            let mut used_rows = 0;
-            for (first, row) in index {
-                if !row.seqs(first).contains(&next) {
+            let (mut used_rows, mut entries) = (0, ReadAhead::new(order));
+            for (at, (first, row)) in index.iter().enumerate() {
+                if !row.seqs(*first).contains(&next) {
                     continue;
                 }
                 used_rows += 1;
-                let mut messages = messages_of(first, &row, &row.payload(self.view)?)?;
+                let left = expected.saturating_sub(next.abs_diff(begin) as usize);
+                let payload = entries.payload(self.view, &index[at..], left)?;
+                let mut messages = messages_of(*first, row, &payload)?;
                 if order == Order::Descending {
                     messages.reverse();
                 }

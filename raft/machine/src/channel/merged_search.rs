@@ -19,12 +19,12 @@ use crate::{MachineError, Pos};
 /// The size of the texts at which a page of matches ends.
 pub const MATCH_BYTES_MAX: usize = 256 << 10;
 
-/// The number of messages in a channel's first step, and in its largest. Each step doubles the last.
+/// The number of messages in a channel's first step, and in its largest. Each step is four times the last.
 const STEP_MESSAGES: Range<usize> = 16..1_024;
 /// The size of the texts at which a step ends.
 const STEP_BYTES_MAX: usize = 1 << 20;
 /// The number of messages in one step of each channel together. The next page scans up to that many again.
-const ROUND_MESSAGES: usize = 128_000;
+const ROUND_MESSAGES: usize = 256_000;
 /// The work of a step besides its messages, counted in messages.
 const STEP_COST: usize = 64;
 /// The work of a binary search in a channel's index, and of reading two log entries.
@@ -231,7 +231,7 @@ impl MergedSearch {
             }
             self.matches.add(key, message, self.query.limit);
         }
-        cursor.step_messages = self.step_messages_max.min(2 * cursor.step_messages);
+        cursor.step_messages = self.step_messages_max.min(4 * cursor.step_messages);
         Ok(cursor.bound.seq - 1)
     }
 

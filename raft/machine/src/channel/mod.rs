@@ -37,6 +37,7 @@ mod ops;
 pub mod planted;
 mod preview;
 mod reactors;
+mod read_ahead;
 mod replay;
 mod restore;
 mod rewrites;
