@@ -273,6 +273,27 @@ fn a_snapshot_is_of_one_moment() {
 }
 
 #[test]
+fn a_read_ahead_returns_only_applied_entries_of_its_moment_and_generation() {
+    let (leader, follower) = (Replica::new(), Replica::new());
+    leader.grow(1, 0..20);
+    follower.grow(1, 0..5);
+    // The snapshot replaces this tail, in another generation.
+    follower.group.append(entries(2, 5..12), fine());
+    copy(&leader, &follower);
+    follower.group.append(entries(1, 20..25), fine());
+    let snapshot = follower.group.snapshot().unwrap();
+    follower.grow(1, 25..30);
+    for (indexes, found) in [(0..5, 0..5), (5..20, 5..20), (17..30, 17..20), (3..9, 0..0)] {
+        let expected = found.clone().zip(entries(1, found));
+        let mut expected = Vec::from_iter(expected.map(|(index, it)| (index, it.payload)));
+        for order in [Order::Ascending, Order::Descending] {
+            assert_eq!(snapshot.read_ahead(indexes.clone(), order), expected);
+            expected.reverse();
+        }
+    }
+}
+
+#[test]
 fn wrong_chunks_are_refused_and_the_right_one_may_follow() {
     let (leader, follower) = (Replica::new(), Replica::new());
     leader.grow(1, 0..20);
