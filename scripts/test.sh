@@ -42,11 +42,10 @@ command_of() {
     case "$1" in
     build) "${run[@]}" cargo test "${BUILD[@]}" --no-run ;;
     rust) ACCORD_ANSWERS="$answers" "${run[@]}" cargo nextest run "${BUILD[@]}" "${@:2}" ;;
-    # The simulation has a virtual clock, so it can take the CPU time that the other suites leave.
     # A process runs one simulation at a time, and nextest gives each test its own.
     sim)
         RUSTFLAGS="${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$CARGO_TARGET_DIR/sim" "${run[@]}" \
-            nice -n 19 cargo nextest run --profile sim --test-threads "$(nproc)" ${CI:+--locked} \
+            cargo nextest run --profile sim --test-threads "$(nproc)" ${CI:+--locked} \
             --package accord-raft --features sim --test sim "${@:2}"
         ;;
     answers) ACCORD_ANSWERS="$answers" "${run[@]}" tests/openapi/check "${2:-test_answers.py}" "${@:3}" ;;
