@@ -65,6 +65,10 @@ impl Drop for Dev {
 /// Arguments for one node on free ports, and its client.
 fn one_node() -> (Vec<String>, Api) {
     let free = Cluster::prepare(options(1)).unwrap();
+    // Added nodes take the following ports, which no other test may get.
+    for _ in 0..8 {
+        accord_jepsen::free_port().unwrap();
+    }
     let arguments = vec![
         "--nodes=1".to_owned(),
         format!("--api-port={}", free.api_addr(1).port()),
