@@ -106,7 +106,7 @@ impl Operation for FinishCancellations {
 
 impl DirectoryOp for FinishCancellations {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        cancellations::finish(state.rows, self.0).map(Ok)
+        cancellations::finish(state.rows, self.0, state.head.clock_ms).map(Ok)
     }
 }
 

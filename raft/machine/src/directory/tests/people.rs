@@ -280,7 +280,8 @@ fn a_cancellation_lasts_until_a_pass_that_began_after_its_removal() {
         rows[&[&[0x46, 1][..], &SERVER].concat()],
         [&[1][..], &SERVER, &[1]].concat()
     );
-    assert_eq!(rows[&[&[0x47, 1][..], &SERVER, b"cy"].concat()], [1, 1, 5]);
+    let hash = fingerprint(&"cy");
+    assert_eq!(rows[&[&[0x47, 1][..], &SERVER, &hash].concat()], [1, 1, 5]);
     directory.ask(&[REMOVE]);
     directory.ask(&outdated);
     assert_eq!(included(&directory), [true, true, false, false]);
@@ -289,6 +290,49 @@ fn a_cancellation_lasts_until_a_pass_that_began_after_its_removal() {
         (included(&directory), finish(&directory)),
         ([false; 4], Vec::new())
     );
+    let key = [&[0x51, 1][..], &SERVER, &5_u64.to_be_bytes(), &hash].concat();
+    assert_eq!(directory.rows().state[&key], [1, 2, 5]);
+}
+
+#[test]
+fn a_restore_repeats_the_cancellations_that_finished_during_its_backup() {
+    const MINUTE_MS: u64 = 60_000;
+    let (directory, server) = (team(false), SERVER);
+    let mut rows = Overlay::new(directory.rows());
+    let mut through = 0;
+    let mut remove = |rows: &mut Overlay<'_>, user: &str, at_ms, is_finished| {
+        through += 1;
+        let removals = cancellations::Unfinished { server, through };
+        cancellations::begin(rows, removals, user, at_ms);
+        if is_finished {
+            cancellations::finish(rows, removals, at_ms + 1).unwrap();
+        }
+    };
+    // Returns the last unfinished removal, and for each user the last minute that is cancelled.
+    let restored = |rows: &Overlay<'_>, began_ms| {
+        let mut rows = Overlay::new(rows);
+        let mut relocation = restore::Relocation::new(&[(1, None)], 1, began_ms);
+        assert!(relocation.step(&mut rows).unwrap());
+        let minutes = ["ada", "bea", "cy"].map(|user| {
+            (0..9).rfind(|it| cancellations::includes(&rows, server, user, it * MINUTE_MS).unwrap())
+        });
+        let last = cancellations::servers(&rows, None, 9).unwrap().pop();
+        (last.map(|it| it.through), minutes)
+    };
+    for (user, minute) in [("ada", 1), ("bea", 2), ("cy", 3), ("bea", 4)] {
+        remove(&mut rows, user, minute * MINUTE_MS, true);
+    }
+    assert_eq!(restored(&rows, 5 * MINUTE_MS), (None, [None; 3]));
+    let began_ms = 2 * MINUTE_MS + crate::CLOCK_ERROR_MS;
+    assert_eq!(
+        restored(&rows, began_ms),
+        (Some(4), [None, Some(4), Some(3)])
+    );
+    remove(&mut rows, "cy", 5 * MINUTE_MS, false);
+    assert_eq!(restored(&rows, 0), (Some(5), [Some(1), Some(4), Some(5)]));
+    // The next cancellation after a week deletes the old ones.
+    remove(&mut rows, "dan", 8 * 24 * 60 * MINUTE_MS, true);
+    assert_eq!(restored(&rows, 0), (Some(6), [None, None, Some(5)]));
 }
 
 #[test]
