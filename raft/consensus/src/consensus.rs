@@ -100,12 +100,12 @@ impl Consensus {
         raft.initialize(voters).await
     }
 
-    /// Falls back to full Raft, because the fast path cannot bring a detached follower up to date.
+    /// Falls back to full Raft, because a follower is detached or knows a later term. The fast path can resolve neither.
     ///
     /// # Errors
     /// If the replica has stopped, or its state cannot be read.
     pub async fn fall_back(&self) -> io::Result<()> {
-        let reason = "a detached follower cannot be re-admitted";
+        let reason = "a follower is detached or knows a later term";
         self.engine.fall_back(reason).await.map(drop)
     }
 

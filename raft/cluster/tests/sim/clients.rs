@@ -64,8 +64,8 @@ pub async fn run(common: Rc<Common>, node: Node, client: u64) {
             0..5 => post(&common, &node, channel, None).await,
             5 => post_with_key(&common, &node, channel).await,
             6 | 7 => head(&common, &node, channel).await,
-            8 => messages(&common, &node, channel, Consistency::Linearizable).await,
-            _ => messages(&common, &node, channel, Consistency::Stale).await,
+            8 => _ = messages(&common, &node, channel, Consistency::Linearizable).await,
+            _ => _ = messages(&common, &node, channel, Consistency::Stale).await,
         }
     }
 }
@@ -105,6 +105,16 @@ pub async fn watch(common: Rc<Common>, node: Node) {
         if common.is_watched(node.id()) {
             for channel in &channels {
                 messages(&common, &node, channel, Consistency::Stale).await;
+            }
+        }
+        if common.reader.get() == Some(node.id()) {
+            let mut has_all = true;
+            for channel in &channels {
+                let read = messages(&common, &node, channel, Consistency::Linearizable);
+                has_all &= read.await;
+            }
+            if has_all {
+                common.reader.set(None);
             }
         }
         if common.polled.get() == Some(node.id()) {
@@ -282,13 +292,19 @@ async fn head(common: &Common, node: &Node, channel: &Arc<Channel>) {
     }
 }
 
-async fn messages(common: &Common, node: &Node, channel: &Arc<Channel>, consistency: Consistency) {
+/// Returns whether the read succeeded.
+async fn messages(
+    common: &Common,
+    node: &Node,
+    channel: &Arc<Channel>,
+    consistency: Consistency,
+) -> bool {
     let floor = common.checker.borrow().floor(channel.group);
     let limit = usize::try_from(1 + random() % LIMIT_MAX).unwrap_or(1);
     let range = Range::Latest { limit };
     let before = common.checker.borrow().shown_at(node.id(), channel.group);
     let Ok(found) = node.messages(channel, range, consistency).await else {
-        return;
+        return false;
     };
     let mut checker = common.checker.borrow_mut();
     for message in &found.messages {
@@ -310,6 +326,7 @@ async fn messages(common: &Common, node: &Node, channel: &Arc<Channel>, consiste
         Consistency::Linearizable => checker.read(channel.group, floor, newest),
         Consistency::Stale => checker.read_stale(node.id(), channel.group, before, newest),
     }
+    true
 }
 
 /// Returns a random index.

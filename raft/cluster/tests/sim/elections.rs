@@ -31,6 +31,8 @@ const TERMS_MAX: u64 = 2;
 const SEEDS: Range<u64> = 0..3;
 /// Of the test of leaders that die soon, which needs many lives and few groups.
 const SHORT_REIGNS: Range<u64> = 0..24;
+/// The number of lives in the test of a leader that is briefly cut off.
+const SHORT_CUTS: u64 = 24;
 const FEW_CHANNELS: usize = 10;
 /// Of the test of deaths under load, and how many deaths each life sees.
 const BUSY_LIVES: Range<u64> = 0..12;
@@ -173,6 +175,54 @@ fn a_leader_that_lost_its_end_is_replaced_when_only_its_clients_ask() {
             assert_eq!(lost_end(seed, slow), Ok(()), "seed {seed}, node {slow}");
         }
     }
+}
+
+/// The others begin to replace a leader that is cut off, and it returns at some point of their election. No write follows,
+/// which would show it their later term.
+#[test]
+fn a_deposed_leader_that_only_gets_reads_serves_them() {
+    let lives = (0..SHORT_CUTS).map(|seed| (seed, briefly_deposed(seed)));
+    let failures: Vec<_> = lives.filter(|(_, life)| life.is_err()).collect();
+    assert_eq!(failures, []);
+}
+
+fn briefly_deposed(seed: u64) -> Result<(), String> {
+    const READ_MS_MAX: u64 = 20_000;
+    let mut world = World::new(Shape {
+        channels: FEW_CHANNELS,
+        latency_ms_max: 10,
+        idle_ms: [200, 600_000][usize::from(seed % 2 == 1)],
+        ..many(seed)
+    });
+    let all = world.ids();
+    world.watch(&all);
+    all_led(&mut world, FEW_CHANNELS, WAIT_MS_MAX)?;
+    world.quieten(&all);
+    world.pass(SETTLE_MS)?;
+    let away = leads_most(&world.leaders());
+    for disk in world.disks.values() {
+        disk.set_fsync(between(BUSY_MS));
+    }
+    world.cut_off(away);
+    let terms = |world: &World| -> u64 {
+        let groups = 1..=FEW_CHANNELS as u64;
+        groups.map(|group| term(world, group)).sum()
+    };
+    let before = terms(&world);
+    world.until("an election begins", WAIT_MS_MAX, |it| terms(it) > before)?;
+    world.watch(&[]);
+    // The second cut interrupts what the nodes do when their links return.
+    for _ in 0..=seed / 2 % 2 {
+        world.cut_off(away);
+        world.pass(seed / 4 * 60)?;
+        world.join(away);
+        world.pass(200 + seed / 4 * 100)?;
+    }
+    world.pass(SETTLE_MS)?;
+    world.common.reader.set(Some(away));
+    world.until("the node has read all channels", READ_MS_MAX, |world| {
+        world.common.reader.get().is_none()
+    })
 }
 
 /// Takes the power from all nodes while the disk of `slow` is late.

@@ -133,6 +133,8 @@ pub struct Common {
     watched: RefCell<BTreeSet<NodeId>>,
     /// The node through which a client polls the status of every channel.
     pub polled: Cell<Option<NodeId>>,
+    /// The node through which a client repeats linearizable reads of every channel, until all of them succeed.
+    pub reader: Cell<Option<NodeId>>,
     /// Whether clients do nothing but post.
     pub posts_only: Cell<bool>,
     /// Replicas that nodes opened and closed before they were restarted.
@@ -322,6 +324,7 @@ impl World {
             quiet: RefCell::default(),
             watched: RefCell::default(),
             polled: Cell::default(),
+            reader: Cell::default(),
             posts_only: Cell::default(),
             before: RefCell::default(),
             delivered: Arc::default(),

@@ -43,7 +43,7 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
         })
         .collect();
     // A leader that is being removed counts only in the voter sets that still contain it.
-    let mut confirmed = Vec::new();
+    let (mut confirmed, mut has_later_term) = (Vec::new(), false);
     while !membership.is_quorum(|node| node == leader || confirmed.contains(&node)) {
         match answers.next().await {
             Some((node, Ok(known))) if known <= term => confirmed.push(node),
@@ -51,8 +51,15 @@ pub(crate) async fn confirmed_index(group: &Group) -> Result<u64, ReadError> {
                 replica.consensus.step_down(later, node).await;
                 return Err(ReadError::NoLeader);
             }
-            Some(_) => {}
-            None => return Err(ReadError::NoLeader),
+            Some((_, answer)) => has_later_term |= answer.is_ok(),
+            None => {
+                // A fast-path leader has no timer, so only a write would show it that it has been deposed.
+                if has_later_term {
+                    // Ignore the error: a stopped replica leads nothing.
+                    let _ = replica.consensus.fall_back().await;
+                }
+                return Err(ReadError::NoLeader);
+            }
         }
     }
     Ok(index)
