@@ -51,7 +51,7 @@ function view(site) {
 
 try {
   const site = await Site.load();
-  await site.provider?.finishSignIn();
+  await site.provider?.resume();
   begin(site);
   app?.session.showError(site.provider?.error ?? "");
   addEventListener("hashchange", () => app?.navigate());

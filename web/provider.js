@@ -14,14 +14,32 @@ import * as oauth from "./vendor/oauth4webapi/oauth4webapi.js";
  * @property {number} [expiresAt] By this browser's clock.
  * @property {string} [refresh]
  * @property {string} [id]
+ * @property {number} [recoveries] The silent sign-ins that page loads may still try. It is above 0 while the refresh
+ * token has been sent without a response.
  */
-/** @typedef {{state: string, nonce: string, verifier: string, hash: string}} Attempt `hash` is the page to return to. */
+/**
+ * @typedef {object} Attempt
+ * @property {string} state
+ * @property {string} nonce
+ * @property {string} verifier
+ * @property {string} hash The page to return to.
+ * @property {boolean} isSilent Whether it only replaces the tokens of a user who is signed in.
+ */
 
 /** A discovery and a renewal together stay below the 30 s that the client waits for a token. */
 const TIMEOUT_MS = 10_000;
 /** The client asks for a new token after each 403. A burst of those causes one renewal. */
 const RENEWAL_GAP_MS = 2_000;
+/** A provider that answers a silent sign-in with a page of its own must not keep the user away for good. */
+const RECOVERIES_MAX = 2;
 const REDIRECT_URI = `${location.origin}/`;
+
+/**
+ * Cached metadata would send the user to a provider that is down.
+ * @param {string} url
+ * @param {RequestInit} options
+ */
+const fetchUncached = (url, options) => fetch(url, { ...options, cache: "no-store" });
 
 export class Provider {
   /** Why the last sign-in or sign-out failed, or why the session ended. */
@@ -52,39 +70,21 @@ export class Provider {
 
   /** Leaves the page for the provider's, or sets `error`. */
   signIn() {
-    return this.#report("Cannot sign in", async () => {
-      if (!isSecureContext) throw new Error("The page needs HTTPS for this, except on localhost.");
-      const { authorization_endpoint } = await this.#discover();
-      const { client_id, scope, audience } = this.#settings;
-      const verifier = oauth.generateRandomCodeVerifier();
-      const [state, nonce] = [oauth.generateRandomState(), oauth.generateRandomNonce()];
-      const challenge = await oauth.calculatePKCECodeChallenge(verifier);
-      remember("attempt", JSON.stringify({ state, nonce, verifier, hash: location.hash }));
-      this.#leaveFor(authorization_endpoint, {
-        client_id,
-        scope,
-        state,
-        nonce,
-        response_type: "code",
-        redirect_uri: REDIRECT_URI,
-        code_challenge: challenge,
-        code_challenge_method: "S256",
-        // Some providers issue a JWT only if this names an API. Others ignore it.
-        audience: this.#usesIdToken ? undefined : audience,
-      });
-    });
+    return this.#report("Cannot sign in", async () => location.assign(await this.#beginAttempt(false)));
   }
 
-  /** Completes a sign-in if the address holds the provider's response, or sets `error`. */
-  async finishSignIn() {
+  /** Completes a sign-in or a renewal that began before this page was loaded, or sets `error`. */
+  async resume() {
     const query = new URLSearchParams(location.search);
-    if (!query.has("code") && !query.has("error")) return;
+    if (!query.has("code") && !query.has("error")) return this.#replaceSentToken();
     /** @type {Attempt | null} */
     const attempt = JSON.parse(recall("attempt") || "null");
     remember("attempt", "");
     history.replaceState(null, "", `/${attempt?.hash ?? ""}`);
     // The Back button can repeat a response.
     if (!attempt && this.isSignedIn) return;
+    // The refresh token may still be valid.
+    if (attempt?.isSilent && query.has("error")) return this.#allowRecoveries(0);
     await this.#report("Cannot sign in", async () => {
       if (!attempt) throw new Error("The sign-in was not started in this tab. Try again.");
       const [server, client] = [await this.#discover(), this.#client];
@@ -142,7 +142,7 @@ export class Provider {
       }
       if (!server.end_session_endpoint) return;
       const query = { ...this.#client, id_token_hint: id, post_logout_redirect_uri: REDIRECT_URI };
-      this.#leaveFor(server.end_session_endpoint, query);
+      location.assign(this.#address(server.end_session_endpoint, query));
     });
   }
 
@@ -160,12 +160,61 @@ export class Provider {
     return this.#settings.audience === this.#settings.client_id;
   }
 
+  /**
+   * Returns the address of the provider's sign-in.
+   * @param {boolean} isSilent
+   */
+  async #beginAttempt(isSilent) {
+    if (!isSecureContext) throw new Error("The page needs HTTPS for this, except on localhost.");
+    const { authorization_endpoint } = await this.#discover();
+    const { client_id, scope, audience } = this.#settings;
+    const verifier = oauth.generateRandomCodeVerifier();
+    const [state, nonce] = [oauth.generateRandomState(), oauth.generateRandomNonce()];
+    const challenge = await oauth.calculatePKCECodeChallenge(verifier);
+    remember("attempt", JSON.stringify({ state, nonce, verifier, hash: location.hash, isSilent }));
+    return this.#address(authorization_endpoint, {
+      client_id,
+      scope,
+      state,
+      nonce,
+      response_type: "code",
+      redirect_uri: REDIRECT_URI,
+      code_challenge: challenge,
+      code_challenge_method: "S256",
+      // Some providers issue a JWT only if this names an API. Others ignore it.
+      audience: this.#usesIdToken ? undefined : audience,
+      ...(isSilent && { prompt: "none", id_token_hint: this.#tokens?.id }),
+    });
+  }
+
+  /**
+   * A reload during a renewal loses the response, and with it the next refresh token. The provider's own session then
+   * yields new tokens, without a prompt. This never resolves once the page leaves for the provider.
+   */
+  async #replaceSentToken() {
+    const recoveries = this.#tokens?.recoveries;
+    if (!recoveries) return;
+    const address = await this.#beginAttempt(true).catch(() => undefined);
+    if (!address) return;
+    this.#allowRecoveries(recoveries - 1);
+    location.replace(address);
+    await new Promise(() => {});
+  }
+
+  /** @param {number} recoveries */
+  #allowRecoveries(recoveries) {
+    const tokens = this.#tokens;
+    if (tokens) remember("provider", JSON.stringify({ ...tokens, recoveries }));
+  }
+
   async #renew() {
     const previous = this.#tokens;
     if (!previous?.refresh) return;
     const [server, client] = [await this.#discover(), this.#client];
     // The user may sign out meanwhile.
     const isCurrent = () => this.#tokens?.refresh === previous.refresh;
+    if (!isCurrent()) return;
+    this.#allowRecoveries(RECOVERIES_MAX);
     try {
       const { refresh } = previous;
       const response = await oauth.refreshTokenGrantRequest(server, client, oauth.None(), refresh, this.#options());
@@ -197,6 +246,7 @@ export class Provider {
       ...(bearer && { bearer, expiresAt: seconds && Date.now() + 1000 * seconds }),
       refresh: result.refresh_token ?? previous?.refresh,
       id: result.id_token ?? previous?.id,
+      recoveries: 0,
     };
     remember("provider", JSON.stringify(tokens));
   }
@@ -205,7 +255,7 @@ export class Provider {
     const issuer = this.#issuer;
     this.#metadata ??= await oauth.processDiscoveryResponse(
       issuer,
-      await oauth.discoveryRequest(issuer, this.#options()),
+      await oauth.discoveryRequest(issuer, { ...this.#options(), [oauth.customFetch]: fetchUncached }),
     );
     return this.#metadata;
   }
@@ -220,12 +270,12 @@ export class Provider {
    * @param {string | undefined} endpoint
    * @param {Record<string, string | undefined>} query
    */
-  #leaveFor(endpoint, query) {
+  #address(endpoint, query) {
     if (!endpoint) throw new Error("The provider's metadata lacks an endpoint.");
     const url = new URL(endpoint);
     oauth.checkProtocol(url, this.#issuer.protocol !== "http:");
     for (const [name, value] of Object.entries(query)) if (value) url.searchParams.set(name, value);
-    location.assign(url);
+    return url;
   }
 
   /**

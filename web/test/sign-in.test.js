@@ -37,6 +37,15 @@ async function enter(page) {
   await editor(page).waitFor();
 }
 
+/** Reloads the page, and waits until it has renewed its token. */
+async function reloadAndRenew(page) {
+  // The page may leave for the provider before it has loaded.
+  await page.reload({ waitUntil: "commit" });
+  await editor(page).waitFor();
+  const renewals = provider.renewals.length;
+  await until("a renewal", () => provider.renewals.length > renewals);
+}
+
 function post(path, fields) {
   const body = new URLSearchParams({ client_id: CLIENT_ID, ...fields });
   return fetch(provider.issuer + path, { method: "POST", body });
@@ -73,7 +82,7 @@ test("a session outlasts a reload and an outage of the provider, and ends at its
   browse(browser, cluster.urls[0], async (page) => {
     provider.tokenSeconds = 4;
     await enter(page);
-    await page.reload();
+    await reloadAndRenew(page);
     await say(page, "after the reload");
 
     provider.isDown = true;
@@ -93,6 +102,18 @@ test("a session outlasts a reload and an outage of the provider, and ends at its
     await click(page, "Sign in");
     await click(page, "Continue");
     await holds(editor(page), "my draft");
+  }));
+
+test("a session outlasts a reload that loses the provider's next refresh token", () =>
+  browse(browser, cluster.urls[0], async (page) => {
+    provider.tokenSeconds = 4;
+    await enter(page);
+    await editor(page).fill("my draft");
+    provider.losesRenewal = true;
+    await until("a renewal without a response", () => !provider.losesRenewal);
+    await reloadAndRenew(page);
+    await holds(editor(page), "my draft");
+    await say(page, "with new tokens");
   }));
 
 test("signing out revokes the refresh token, and ends the provider's session", () =>

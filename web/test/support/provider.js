@@ -26,6 +26,8 @@ export async function startProvider() {
     audience: "accord",
     issuesRefreshTokens: true,
     isDown: false,
+    /** Whether the next renewal succeeds without a response. It is then reset. */
+    losesRenewal: false,
     /** The number of requests that arrived while it was down. */
     refused: 0,
     /** The user of each successful renewal. */
@@ -108,6 +110,10 @@ function createHandler(control, privateKey, clients) {
   });
   provider.use(async (context, next) => {
     await next();
+    if (control.losesRenewal && context.oidc?.params?.grant_type === "refresh_token") {
+      control.losesRenewal = false;
+      await once(context.res, "close");
+    }
     // The default pages load a font from the internet.
     if (typeof context.body === "string") context.body = context.body.replace(/@import url\(.*?\);/g, "");
   });
