@@ -1,7 +1,6 @@
 //! Finds the messages that a retention policy no longer keeps.
 
-use super::index::{index_at, messages_of};
-use super::message::Message;
+use super::index::{index_at, map_contents};
 use super::{Head, head};
 use crate::directory::settings::Retention;
 use crate::{MachineError, Pos, View};
@@ -48,11 +47,11 @@ pub(super) fn last_before(
     let mut high = head.seq;
     while low < high {
         // Each step decodes a whole entry, so it uses all of its messages.
-        for message in entry_messages(view, high - (high - low) / 2)? {
-            match message.timestamp_ms < cutoff_ms {
-                _ if !(low + 1..=high).contains(&message.seq) => {}
-                true => low = message.seq,
-                false => high = message.seq - 1,
+        for (seq, timestamp_ms) in entry_timestamps(view, high - (high - low) / 2)? {
+            match timestamp_ms < cutoff_ms {
+                _ if !(low + 1..=high).contains(&seq) => {}
+                true => low = seq,
+                false => high = seq - 1,
             }
         }
     }
@@ -61,14 +60,16 @@ pub(super) fn last_before(
 
 /// Reads the timestamp from the log, because an imported message is older than its index row.
 pub(super) fn timestamp(view: &dyn View, seq: u64) -> Result<u64, MachineError> {
-    let messages = entry_messages(view, seq)?;
-    Ok(messages[(seq - messages[0].seq) as usize].timestamp_ms)
+    let all = entry_timestamps(view, seq)?;
+    Ok(all[(seq - all[0].0) as usize].1)
 }
 
-/// Returns the consecutive messages of the log entry that has `seq`.
-fn entry_messages(view: &dyn View, seq: u64) -> Result<Vec<Message>, MachineError> {
+/// Returns the `seq` and the timestamp of each message of the log entry that has `seq`.
+fn entry_timestamps(view: &dyn View, seq: u64) -> Result<Vec<(u64, u64)>, MachineError> {
     let (first, row) = index_at(view, Pos::of(seq))?.ok_or(MachineError::Row("message index"))?;
-    let messages = messages_of(first, &row, &row.payload(view)?)?;
-    let has_it = messages.iter().any(|message| message.seq == seq);
-    has_it.then_some(messages).ok_or(row.damaged_entry())
+    let all = map_contents(first, &row, &row.payload(view)?, |seq, content| {
+        (seq, content.timestamp_ms(row.timestamp_ms))
+    })?;
+    let has_it = all.iter().any(|it| it.0 == seq);
+    has_it.then_some(all).ok_or(row.damaged_entry())
 }

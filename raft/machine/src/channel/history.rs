@@ -5,11 +5,12 @@
 //! - No read needs an index row or a log entry before the row that covers [`Head::floor`].
 
 use std::collections::VecDeque;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 
 use accord_types::{Order, Table};
+use bytes::Bytes;
 
-use super::index::{index_at, index_from, index_up_to, messages_of};
+use super::index::{IndexRow, index_at, index_from, index_up_to, messages_of};
 use super::message::Message;
 use super::message_row::{self, MessageRow};
 use super::read_ahead::ReadAhead;
@@ -177,43 +178,70 @@ impl<'v> History<'v> {
         expected: usize,
         mut visit: impl FnMut(Message) -> ControlFlow<()>,
     ) -> Result<(), MachineError> {
-        let retained = self.head.oldest()..=self.head.seq;
+        let mut rows = MessageRows::new(&self.head, order, expected);
+        self.visit_entries(from, order, Expected::messages(expected), |entry| {
+            let mut messages = entry.messages()?;
+            if order == Order::Descending {
+                messages.reverse();
+            }
+            for mut message in messages {
+                if !entry.seqs.contains(&message.seq) {
+                    continue;
+                }
+                if let Some(row) = rows.take(self.view, message.seq)? {
+                    row.update(self.view, &mut message)?;
+                }
+                if visit(message).is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            Ok(ControlFlow::Continue(()))
+        })
+    }
+
+    /// Calls `visit` for the log entries of consecutive messages until it breaks.
+    pub(super) fn visit_entries(
+        &self,
+        from: u64,
+        order: Order,
+        expected: Expected,
+        mut visit: impl FnMut(&Entry<'_>) -> Result<ControlFlow<()>, MachineError>,
+    ) -> Result<(), MachineError> {
+        let (oldest, newest) = (self.head.oldest(), self.head.seq);
         let mut next = match order {
-            Order::Ascending => from.max(*retained.start()),
-            Order::Descending => from.min(*retained.end()),
+            Order::Ascending => from.max(oldest),
+            Order::Descending => from.min(newest),
         };
         let begin = next;
-        let mut scan_rows = expected.clamp(1, ROWS_PER_SCAN_MAX);
-        let mut rows = MessageRows::new(&self.head, order, scan_rows);
-        while retained.contains(&next) {
+        let mut scan_rows = expected.entries.clamp(1, ROWS_PER_SCAN_MAX);
+        while (oldest..=newest).contains(&next) {
             let index = match order {
                 Order::Ascending => index_from(self.view, Pos::of(next), scan_rows)?,
                 Order::Descending => index_up_to(self.view, Pos::of(next), scan_rows)?,
             };
             let (mut used_rows, mut entries) = (0, ReadAhead::new(order));
             for (at, (first, row)) in index.iter().enumerate() {
-                if !row.seqs(*first).contains(&next) {
+                let all = row.seqs(*first);
+                if !all.contains(&next) {
                     continue;
                 }
                 used_rows += 1;
-                let left = expected.saturating_sub(next.abs_diff(begin) as usize);
-                let payload = entries.payload(self.view, &index[at..], left)?;
-                let mut messages = messages_of(*first, row, &payload)?;
-                if order == Order::Descending {
-                    messages.reverse();
-                }
-                let start = next;
-                for mut message in messages.into_iter().skip_while(|it| it.seq != start) {
-                    if let Some(row) = rows.take(self.view, next)? {
-                        row.update(self.view, &mut message)?;
-                    }
-                    next = match order {
-                        Order::Ascending => next + 1,
-                        Order::Descending => next - 1,
-                    };
-                    if visit(message).is_break() || !retained.contains(&next) {
-                        return Ok(());
-                    }
+                let left = (expected.messages).saturating_sub(next.abs_diff(begin) as usize);
+                let entry = Entry {
+                    first: *first,
+                    row,
+                    payload: entries.payload(self.view, &index[at..], left)?,
+                    seqs: match order {
+                        Order::Ascending => next..all.end.min(newest + 1),
+                        Order::Descending => all.start.max(oldest)..next + 1,
+                    },
+                };
+                next = match order {
+                    Order::Ascending => entry.seqs.end,
+                    Order::Descending => entry.seqs.start - 1,
+                };
+                if visit(&entry)?.is_break() || !(oldest..=newest).contains(&next) {
+                    return Ok(());
                 }
             }
             if used_rows == 0 {
@@ -226,8 +254,39 @@ impl<'v> History<'v> {
     }
 }
 
+/// An estimate of how much a reader will take. It only affects how much is read in advance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Expected {
+    pub(super) messages: usize,
+    pub(super) entries: usize,
+}
+
+impl Expected {
+    /// Assumes an entry per message, as in a quiet channel.
+    pub(super) fn messages(messages: usize) -> Expected {
+        let entries = messages;
+        Expected { messages, entries }
+    }
+}
+
+/// A log entry with messages.
+pub(super) struct Entry<'a> {
+    pub(super) first: Pos,
+    pub(super) row: &'a IndexRow,
+    pub(super) payload: Bytes,
+    /// The messages that the reader has yet to visit.
+    pub(super) seqs: Range<u64>,
+}
+
+impl Entry<'_> {
+    /// Returns all of its messages, as they were posted.
+    pub(super) fn messages(&self) -> Result<Vec<Message>, MachineError> {
+        messages_of(self.first, self.row, &self.payload)
+    }
+}
+
 /// Prefetches message rows for a reader that visits consecutive messages.
-struct MessageRows {
+pub(super) struct MessageRows {
     fetched: VecDeque<Row>,
     /// The key at which the retained messages end in the reader's direction, or `None` once it is reached.
     end: Option<Vec<u8>>,
@@ -236,7 +295,7 @@ struct MessageRows {
 }
 
 impl MessageRows {
-    fn new(head: &Head, order: Order, scan_rows: usize) -> MessageRows {
+    pub(super) fn new(head: &Head, order: Order, expected: usize) -> MessageRows {
         let end = match order {
             Order::Ascending => head.seq,
             Order::Descending => head.oldest(),
@@ -245,11 +304,15 @@ impl MessageRows {
             fetched: VecDeque::new(),
             end: head.extension.has_message_rows.then(|| keys::message(end)),
             order,
-            scan_rows,
+            scan_rows: expected.clamp(1, ROWS_PER_SCAN_MAX),
         }
     }
 
-    fn take(&mut self, view: &dyn View, seq: u64) -> Result<Option<MessageRow>, MachineError> {
+    pub(super) fn take(
+        &mut self,
+        view: &dyn View,
+        seq: u64,
+    ) -> Result<Option<MessageRow>, MachineError> {
         if self.fetched.is_empty()
             && let Some(end) = &self.end
         {

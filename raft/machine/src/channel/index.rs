@@ -252,13 +252,23 @@ pub(super) fn map_messages<T>(
     payload: &Bytes,
     map: impl Fn(Message, &Content<'_>) -> T,
 ) -> Result<Vec<T>, MachineError> {
+    map_contents(first, row, payload, |seq, content| {
+        map(content.to_message(payload, seq, row.timestamp_ms), content)
+    })
+}
+
+/// Converts the fields of each message with `map`, which also gets its `seq`. This costs less than building messages.
+pub(super) fn map_contents<T>(
+    first: Pos,
+    row: &IndexRow,
+    payload: &Bytes,
+    mut map: impl FnMut(u64, &Content<'_>) -> T,
+) -> Result<Vec<T>, MachineError> {
     let mut seqs = row.seqs(first).filter(|seq| *seq > 0);
     let mut messages = Vec::with_capacity(COMMANDS_PER_BATCH_MAX.min(row.count as usize));
     let is_message = |slot| row.accepted.has(slot);
     let read = visit_commands(payload, is_message, |_, command| {
-        let content = command.content()?;
-        let message = content.to_message(payload, seqs.next()?, row.timestamp_ms);
-        messages.push(map(message, &content));
+        messages.push(map(seqs.next()?, &command.content()?));
         Some(())
     });
     match read.is_some() && messages.len() as u64 == u64::from(row.count) {

@@ -6,11 +6,10 @@
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{ControlFlow, Range};
 
-use accord_types::Order;
 use bincode::{Decode, Encode};
 
 use super::expiry;
-use super::history::{History, PageLimit};
+use super::history::{Expected, History, PageLimit};
 use super::index::index_at;
 use super::message::Message;
 use super::words::Words;
@@ -76,7 +75,7 @@ struct Cursor {
     channel: [u8; 16],
     /// The newest remaining message, once it is known.
     next_seq: Option<u64>,
-    step_messages: usize,
+    step: Expected,
 }
 
 impl SearchKey {
@@ -131,7 +130,7 @@ impl MergedSearch {
             group,
             channel,
             next_seq: None,
-            step_messages: STEP_MESSAGES.start,
+            step: Expected::messages(STEP_MESSAGES.start),
         });
         let per_channel = ROUND_MESSAGES / channels.len().max(1);
         MergedSearch {
@@ -205,22 +204,28 @@ impl MergedSearch {
         if !(history.head.oldest()..=history.head.seq).contains(&from) {
             return Ok(0);
         }
-        // A step ends with a whole log entry, which the next one would otherwise decode again.
-        let wanted = (from + 1).saturating_sub(cursor.step_messages as u64);
-        let (last, _) = history.batch_of(wanted.max(history.head.oldest()))?;
-        let (mut bytes, mut found) = (0, Vec::new());
-        history.visit(from, Order::Descending, cursor.step_messages, |message| {
+        let (author, words) = (self.query.author.as_deref(), &mut self.words);
+        let is_match = |username: &str, body: &str| {
+            author.is_none_or(|author| username == author)
+                && words.as_mut().is_none_or(|words| words.are_in(body))
+        };
+        let (mut messages, mut entries, mut bytes, mut found) = (0, 0, 0, Vec::new());
+        history.scan(from, cursor.step, is_match, |scanned, message| {
             cursor.bound = SearchKey {
-                timestamp_ms: message.timestamp_ms,
+                timestamp_ms: scanned.timestamp_ms,
                 channel: cursor.channel,
-                seq: message.seq,
+                seq: scanned.seq,
             };
-            bytes += message.text_bytes();
-            let _ = work.take(message.text_bytes());
-            if Some(cursor.bound) >= self.matches.next && self.is_match(&message) {
+            messages += 1;
+            entries += usize::from(scanned.ends_entry);
+            bytes += scanned.text_bytes;
+            let _ = work.take(scanned.text_bytes);
+            if let Some(message) = message.filter(|_| Some(cursor.bound) >= self.matches.next) {
                 found.push((cursor.bound, message.detached()));
             }
-            match message.seq <= last.start || bytes >= STEP_BYTES_MAX {
+            // A step ends with a whole log entry, which the next one would otherwise decode again.
+            let is_enough = scanned.ends_entry && messages >= cursor.step.messages;
+            match is_enough || bytes >= STEP_BYTES_MAX {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
             }
@@ -231,17 +236,12 @@ impl MergedSearch {
             }
             self.matches.add(key, message, self.query.limit);
         }
-        cursor.step_messages = self.step_messages_max.min(4 * cursor.step_messages);
+        let next = self.step_messages_max.min(4 * cursor.step.messages);
+        cursor.step = Expected {
+            messages: next,
+            entries: entries * next / messages.max(1) + 2,
+        };
         Ok(cursor.bound.seq - 1)
-    }
-
-    fn is_match(&mut self, message: &Message) -> bool {
-        let author = self.query.author.as_deref();
-        author.is_none_or(|author| message.username == author)
-            && match &mut self.words {
-                Some(words) => words.are_in(&message.body),
-                None => !message.is_deleted(),
-            }
     }
 }
 

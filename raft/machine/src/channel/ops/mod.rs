@@ -140,6 +140,17 @@ pub struct Content<'a> {
 }
 
 impl Content<'_> {
+    /// Returns the message's timestamp, given the channel's clock at its commit.
+    pub(super) fn timestamp_ms(&self, clock_ms: u64) -> u64 {
+        self.extras.timestamp_ms.unwrap_or(clock_ms)
+    }
+
+    /// Returns [`Message::text_bytes`] of the message as it was posted.
+    pub(super) fn text_bytes(&self) -> usize {
+        let extras = [self.extras.data, self.extras.mentions].map(|it| it.map_or(0, str::len));
+        self.username.len() + self.body.len() + extras[0] + extras[1]
+    }
+
     /// Builds the message. Its texts share the memory of `payload`.
     pub(super) fn to_message(self, payload: &Bytes, seq: u64, clock_ms: u64) -> Message {
         let Extras {
@@ -160,7 +171,7 @@ impl Content<'_> {
         Message {
             seq,
             id: self.id,
-            timestamp_ms: self.extras.timestamp_ms.unwrap_or(clock_ms),
+            timestamp_ms: self.timestamp_ms(clock_ms),
             username: Text::within(payload, self.username),
             body: Text::within(payload, self.body),
             reply_to: self.reply_to,
