@@ -267,6 +267,12 @@ impl Expected {
         let entries = messages;
         Expected { messages, entries }
     }
+
+    /// Assumes as many messages per entry as in `self`.
+    pub(super) fn scaled_to(self, messages: usize) -> Expected {
+        let entries = self.entries * messages / self.messages.max(1) + 2;
+        Expected { messages, entries }
+    }
 }
 
 /// A log entry with messages.

@@ -18,7 +18,7 @@ use crate::{MachineError, Pos};
 /// The size of the texts at which a page of matches ends.
 pub const MATCH_BYTES_MAX: usize = 256 << 10;
 
-/// The number of messages in a channel's first step, and in its largest. Each step is four times the last.
+/// The number of messages in a channel's first step, and in its largest. Each step is at least four times the last.
 const STEP_MESSAGES: Range<usize> = 16..1_024;
 /// The size of the texts at which a step ends.
 const STEP_BYTES_MAX: usize = 1 << 20;
@@ -64,6 +64,9 @@ pub struct MergedSearch {
     words: Option<Words>,
     cursors: BinaryHeap<Cursor>,
     step_messages_max: usize,
+    /// The number of messages scanned so far, and of the matches among them.
+    scanned: usize,
+    matched: usize,
     matches: Matches,
 }
 
@@ -137,6 +140,8 @@ impl MergedSearch {
             words: query.words.as_deref().map(Words::new),
             cursors: cursors.collect(),
             step_messages_max: per_channel.clamp(STEP_MESSAGES.start, STEP_MESSAGES.end),
+            scanned: 0,
+            matched: 0,
             matches: Matches::default(),
             query,
         }
@@ -193,6 +198,15 @@ impl MergedSearch {
         self.matches
     }
 
+    /// Estimates how many more messages of each channel the page needs, from its rate of matches so far. A search for a
+    /// rare word thus skips the short steps, in which seeking costs more than scanning.
+    fn messages_needed(&self) -> usize {
+        let missing = self.query.limit.saturating_sub(self.matched);
+        let in_all = (self.scanned / (self.matched + 1)).saturating_mul(missing);
+        self.step_messages_max
+            .min(in_all / (self.cursors.len() + 1))
+    }
+
     /// Scans back from the message `from`. Returns the newest message that remains.
     fn scan(
         &mut self,
@@ -203,6 +217,10 @@ impl MergedSearch {
     ) -> Result<u64, MachineError> {
         if !(history.head.oldest()..=history.head.seq).contains(&from) {
             return Ok(0);
+        }
+        let needed = self.messages_needed();
+        if needed > cursor.step.messages {
+            cursor.step = cursor.step.scaled_to(needed);
         }
         let (author, words) = (self.query.author.as_deref(), &mut self.words);
         let is_match = |username: &str, body: &str| {
@@ -230,6 +248,8 @@ impl MergedSearch {
                 false => ControlFlow::Continue(()),
             }
         })?;
+        self.scanned += messages;
+        self.matched += found.len();
         for (key, mut message) in found {
             if let Some(reader) = &self.query.reader {
                 history.mark_own_reactions(std::slice::from_mut(&mut message), reader)?;
@@ -237,10 +257,7 @@ impl MergedSearch {
             self.matches.add(key, message, self.query.limit);
         }
         let next = self.step_messages_max.min(4 * cursor.step.messages);
-        cursor.step = Expected {
-            messages: next,
-            entries: entries * next / messages.max(1) + 2,
-        };
+        cursor.step = Expected { messages, entries }.scaled_to(next);
         Ok(cursor.bound.seq - 1)
     }
 }
@@ -305,6 +322,7 @@ impl History<'_> {
 
 #[cfg(test)]
 mod tests {
+    use accord_types::Order;
     use proptest::prelude::*;
 
     use super::*;
@@ -378,6 +396,33 @@ mod tests {
             steps = steps.saturating_sub(1);
         }
         search.finish()
+    }
+
+    #[test]
+    fn steps_are_long_for_a_rare_word_and_short_for_a_common_one() {
+        let all = [0; 4].map(|_| channel(&[(10, 1); 50], false, 0));
+        let channels: Vec<_> = (0..4).map(|id: u8| (id.into(), [id; 16])).collect();
+        let steps_and_messages = |word: &str| {
+            let query = SearchQuery {
+                words: Some(word.to_owned()),
+                author: None,
+                before: SearchKey::END,
+                limit: 50,
+                reader: None,
+            };
+            let (mut search, mut work, mut steps) = (MergedSearch::new(query, &channels), ALL, 0);
+            while let Some(group) = search.next_group() {
+                let history = History::new(all[usize::try_from(group).unwrap()].rows()).unwrap();
+                assert!(search.step(&history, &mut work).unwrap().is_continue());
+                steps += 1;
+            }
+            (steps, search.scanned)
+        };
+        // Each channel takes one step to start.
+        let (steps, messages) = steps_and_messages("coffee");
+        assert!(steps <= 12 && messages == 2_000, "{steps}, {messages}");
+        let (_, messages) = steps_and_messages("tea");
+        assert!(messages <= 500, "{messages}");
     }
 
     proptest! {
