@@ -291,7 +291,10 @@ impl Script<'_> {
             true => Scrubs::Requested,
             false => Scrubs::Periodic,
         };
-        let follows = flips.iter().map(|flip| flip.follow(self.world, scrubs));
+        let within = repair_within(self.settings);
+        let follows = flips
+            .iter()
+            .map(|flip| flip.follow(self.world, scrubs, within));
         let fates: Vec<Fate> = join_all(follows)
             .await
             .into_iter()
