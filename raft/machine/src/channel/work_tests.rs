@@ -303,6 +303,29 @@ fn a_lease_excludes_other_claims_until_it_expires() {
 }
 
 #[test]
+fn a_delayed_action_fails_once_its_repeat_has_found_the_lease_expired() {
+    let actions = [
+        heartbeat(Some("delayed")),
+        complete(Some("delayed"), None),
+        Action::Retry {
+            until_ms: 0,
+            reason: "delayed",
+        },
+    ];
+    for action in actions {
+        let mut channel = Channel::new(false);
+        channel.claim(1).unwrap();
+        channel.now_ms += LEASE_MS;
+        assert_eq!(channel.act(1, action.clone()), LOST);
+        channel.now_ms -= LEASE_MS;
+        assert_eq!(channel.act(1, action.clone()), LOST);
+        channel.now_ms += LEASE_MS;
+        channel.claim(2).unwrap();
+        assert!(channel.act(2, action).is_ok());
+    }
+}
+
+#[test]
 fn a_new_attempt_restarts_the_answer_and_a_wait_does_not() {
     for (is_streamed, after_wait) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
         let mut channel = Channel::new(is_streamed);

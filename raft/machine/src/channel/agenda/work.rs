@@ -38,7 +38,7 @@ pub struct Work {
     /// The number of leases so far.
     pub claims: u32,
     pub waits: u32,
-    /// The newest lease. It is valid only while the job is running or leased.
+    /// The newest lease. It is valid only while the job is running or leased, and is zeroed by an action after its expiry.
     pub lease: LeaseHash,
     pub terms: Terms,
     /// The root of the command's thread.

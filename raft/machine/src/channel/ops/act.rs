@@ -110,7 +110,7 @@ impl Operation for Act<'_> {
     type Rejection = ActRejection;
 }
 
-/// A copy of a job that an action changes. It is stored only if the action is accepted.
+/// A copy of a job that an action changes. It is stored only if the action is accepted, or its lease has expired.
 struct Held {
     seq: u64,
     row: JobRow,
@@ -125,7 +125,7 @@ impl ChannelOp for Act<'_> {
         else {
             return Ok(Err(ActRejection::LeaseLost));
         };
-        let is_current = self.is_current(&row);
+        let (is_current, has_expired) = (self.is_current(&row), self.has_expired(&row));
         let Some(work) = row.work.take() else {
             return Ok(Err(ActRejection::LeaseLost));
         };
@@ -139,6 +139,10 @@ impl ChannelOp for Act<'_> {
             Action::Append { text, .. } if is_unfenced() && held.row.stage == Stage::Leased => {
                 let next = held.work.appends.count - held.work.appends.offset;
                 or_reject!(self.append(state, &mut held, next, text)?)
+            }
+            _ if has_expired => {
+                held.revoke(state);
+                return Ok(Err(ActRejection::LeaseLost));
             }
             _ => return Ok(Err(ActRejection::LeaseLost)),
         };
@@ -240,7 +244,11 @@ impl Act<'_> {
         // Once a service works with the lease, a timeout of the leader's request must not end the attempt.
         let gives_up = matches!(*self.action, Action::Retry { .. } | Action::Fail { .. });
         row.is_held_by(&self.lease)
-            && !(is_leased && (row.due_ms <= self.now_ms || self.is_runner && gives_up))
+            && !(self.has_expired(row) || is_leased && self.is_runner && gives_up)
+    }
+
+    fn has_expired(&self, row: &JobRow) -> bool {
+        row.is_held_by(&self.lease) && row.stage == Stage::Leased && row.due_ms <= self.now_ms
     }
 
     fn run(&self, state: &mut State<'_, '_>, held: &mut Held) -> ActResult {
@@ -348,6 +356,13 @@ impl Act<'_> {
 }
 
 impl Held {
+    /// Makes an expiry final. A delayed request has an earlier time, and would otherwise succeed after its repeat failed.
+    fn revoke(mut self, state: &mut State<'_, '_>) {
+        self.work.lease = LeaseHash::default();
+        self.row.work = Some(self.work);
+        state.agenda.jobs.set(state.rows, self.seq, self.row);
+    }
+
     fn save(&mut self, state: &mut State<'_, '_>, checkpoint: Option<&str>) {
         if checkpoint.is_some() {
             // Erasure skips the entries of messages in a channel without this flag.
