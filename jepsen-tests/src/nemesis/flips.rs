@@ -23,7 +23,7 @@ const REPORTS: [&str; 2] = [
     "a table file is damaged",
     "a damaged table file was removed",
 ];
-/// The limit on noticing a flip in a small cluster, and on repairing it. It exceeds the longest faults that may delay either.
+/// The limit on noticing a flip, and on repairing it. It exceeds the longest faults that may delay either.
 const STEP_WITHIN: Duration = Duration::from_secs(120);
 const ANSWER_WITHIN: Duration = Duration::from_secs(6);
 /// Each look reads the node's logs.
@@ -92,7 +92,7 @@ pub async fn corrupt_table(strike: &mut Strike<'_>) -> Result<Struck, StrikeErro
         if strike.rng.below(2) == 0 {
             restart(strike, node)?;
         }
-        let evidence = match flip.follow(world, Scrubs::Requested, STEP_WITHIN).await {
+        let evidence = match flip.follow(world, Scrubs::Requested).await {
             Ok(Fate::Compacted) => continue,
             Ok(Fate::Repaired) => Ok("the node reported and repaired the file".to_owned()),
             Err(violation) => Err(violation),
@@ -136,19 +136,13 @@ impl Flip {
         }
     }
 
-    /// Waits until the file is gone and the node is intact. The report and the repair may each take `within`. An error
-    /// describes a broken guarantee.
-    pub async fn follow(
-        &self,
-        world: &World,
-        scrubs: Scrubs,
-        within: Duration,
-    ) -> Result<Fate, String> {
+    /// Waits until the file is gone and the node is intact. An error describes a broken guarantee.
+    pub async fn follow(&self, world: &World, scrubs: Scrubs) -> Result<Fate, String> {
         let followed = async {
-            if !Box::pin(self.wait_reported(world, scrubs, within)).await? {
+            if !Box::pin(self.wait_reported(world, scrubs)).await? {
                 return Ok(Fate::Compacted);
             }
-            Box::pin(self.wait_repaired(world, within)).await?;
+            Box::pin(self.wait_repaired(world)).await?;
             Ok(Fate::Repaired)
         };
         followed
@@ -157,13 +151,8 @@ impl Flip {
     }
 
     /// Returns false if a compaction excuses the node.
-    async fn wait_reported(
-        &self,
-        world: &World,
-        start: Scrubs,
-        within: Duration,
-    ) -> Result<bool, String> {
-        let until = Instant::now() + within;
+    async fn wait_reported(&self, world: &World, start: Scrubs) -> Result<bool, String> {
+        let until = Instant::now() + STEP_WITHIN;
         let mut last_scrubs: Vec<Option<u64>> = Vec::new();
         while Instant::now() < until {
             self.supervise(world)?;
@@ -195,11 +184,11 @@ impl Flip {
             }
             moment(LOOK_EVERY).await;
         }
-        Err(format!("the node did not notice it within {within:?}"))
+        Err(format!("the node did not notice it within {STEP_WITHIN:?}"))
     }
 
-    async fn wait_repaired(&self, world: &World, within: Duration) -> Result<(), String> {
-        let repaired = wait_until("the repair", within, || async {
+    async fn wait_repaired(&self, world: &World) -> Result<(), String> {
+        let repaired = wait_until("the repair", STEP_WITHIN, || async {
             moment(LOOK_EVERY).await;
             self.supervise(world)?;
             if self.table.path.exists() {

@@ -291,10 +291,7 @@ impl Script<'_> {
             true => Scrubs::Requested,
             false => Scrubs::Periodic,
         };
-        let within = repair_within(self.settings);
-        let follows = flips
-            .iter()
-            .map(|flip| flip.follow(self.world, scrubs, within));
+        let follows = flips.iter().map(|flip| flip.follow(self.world, scrubs));
         let fates: Vec<Fate> = join_all(follows)
             .await
             .into_iter()
