@@ -25,7 +25,10 @@ const SOURCES = {
       window.doc = new Y.Doc();
       const cache = new IndexeddbPersistence(id, doc);
       window.provider = new AccordProvider(accord, server, id, doc, { connect: false });
-      window.cache = await cache.whenSynced;
+      await cache.whenSynced;
+      // A reload aborts unfinished writes. A read of their store waits for them.
+      const count = () => cache.db.transaction("updates").objectStore("updates").count();
+      window.cached = () => new Promise((resolve) => (count().onsuccess = () => resolve()));
     };`,
 };
 
@@ -72,12 +75,13 @@ describe("editors", () => {
       assert.equal(await ada.evaluate(() => provider.awareness.getStates().size), 2);
     }
     await becomes(() => ada.locator(".collaboration-carets__label").allTextContents(), ["bea"]);
-    // The page ends within the provider's interval.
-    await bea.evaluate(async () => {
+    // The page ends within the provider's interval. The call returns before that, because a reload would fail it.
+    await bea.evaluate(() => {
       editor.commands.insertContentAt(7, " for");
-      await provider.flush();
-      editor.commands.insertContentAt(11, " Monday");
-      location.reload();
+      provider.flush().then(() => {
+        editor.commands.insertContentAt(11, " Monday");
+        location.reload();
+      });
     });
     await becomes(() => ada.evaluate(() => editor.getText()), "Agenda for Monday");
     await becomes(() => ada.locator(".collaboration-carets__label").count(), 0);
@@ -105,8 +109,7 @@ describe("editors", () => {
       page.evaluate(async () => {
         provider.connect();
         await provider.flush();
-        // This read waits for the cache's writes.
-        await cache.get("none");
+        await cached();
         return doc.getText().length;
       });
     const page = await open("cached", "ada");
@@ -124,6 +127,7 @@ describe("editors", () => {
 
     await open("cached", "ada", { page });
     await page.evaluate(() => doc.getText().insert(0, "!"));
+    await page.evaluate(() => cached());
     await open("cached", "ada", { page });
     assert.equal(await sync(page), 10_001);
     const added = JSON.stringify(await readState()).length - JSON.stringify(stored).length;
