@@ -33,10 +33,12 @@ fn an_invitation_admits_exactly_its_number_of_users_through_all_nodes() {
             .map(|number| it.user(1 + number % 3, &format!("user{number}")))
             .collect();
         let answers = join_all(users.iter().map(|api| accept(api, &code))).await;
-        for (api, answer) in users.iter().zip(&answers) {
+        for (number, (api, answer)) in users.iter().zip(&answers).enumerate() {
             if answer.status == 200 {
                 assert_eq!(answer.json::<Value>().unwrap()["id"], *it.channel.server);
-                assert_eq!(accept(api, &code).await.status, 200, "a repeat");
+                // Any node's users can win, and the test reads the audit log of node 1.
+                let through_first = it.user(1, &format!("user{number}"));
+                assert_eq!(accept(&through_first, &code).await.status, 200, "a repeat");
                 assert_eq!(post(api, &it.channel).await, 201);
             } else {
                 assert_kind(answer, 410, "invite-used-up");
