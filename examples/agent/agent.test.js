@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { json } from "node:stream/consumers";
 import { after, before, test } from "node:test";
 import { becomes } from "../../clients/js/test/support/clients.js";
-import { until } from "../../clients/js/test/support/until.js";
+import { inTime, until } from "../../clients/js/test/support/until.js";
 import { inspect, startExample } from "../shared/testing.js";
 
 const calls = [];
@@ -114,7 +114,7 @@ test("a declined refund is not made, and Stop ends the request to the model", as
   await shows(page, "Refund order B2", "As you wish", "no");
   await page.getByRole("button", { name: "Stop" }).click();
   await page.getByText("Stopped").waitFor();
-  await call.closed;
+  await inTime("the call of the model to be aborted", call.closed);
   assert.deepEqual(refunds("B2"), []);
 });
 

@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { after, before, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
-import { until } from "../../clients/js/test/support/until.js";
+import { inTime, until } from "../../clients/js/test/support/until.js";
 import { BUILTIN_AGENT, WEB_SECTION } from "./support/dev.js";
 import { act, browse, click, committed, editor, gone, inspect, message, say, see, write } from "./support/page.js";
 
@@ -33,7 +33,8 @@ const piece = (content, finish_reason) =>
 
 /** Returns the model's response to the request that `action` causes. */
 async function ask(action) {
-  const [[, response]] = await Promise.all([once(model, "request"), action()]);
+  const requested = inTime("a request to the model", once(model, "request"));
+  const [[, response]] = await Promise.all([requested, action()]);
   return response;
 }
 
@@ -71,7 +72,7 @@ test("a page that opens later shows running and queued jobs, and stops them", as
     await job(page, "/ask second").waitFor({ state: "detached" });
     await click(job(page, "/ask first"), "Stop");
     await gone(page, "Thinking");
-    await aborted;
+    await inTime("the request to the model to be aborted", aborted);
     assert.deepEqual(await states(channel), ["cancelled", "cancelled", "cancelled"]);
   });
 });

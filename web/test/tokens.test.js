@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { after, before, beforeEach, test } from "node:test";
 import { launchBrowser } from "../../clients/js/test/support/browser.js";
 import { startCluster } from "../../clients/js/test/support/cluster.js";
+import { inTime } from "../../clients/js/test/support/until.js";
 import { WEB_SECTION } from "./support/dev.js";
 import { act, browse, click, DESKTOP, follow, inspect, message, say, see, signIn } from "./support/page.js";
 
@@ -106,7 +107,7 @@ test("/docs sends requests, carries ids over, and opens streams and sockets", ()
 test("/docs shows every operation and schema, and finds them", () =>
   browse(browser, `${cluster.urls[0]}/docs`, async (page) => {
     await see(page, "openapi.json");
-    const texts = await page.evaluate(async () => {
+    const visiting = page.evaluate(async () => {
       const texts = [];
       for (const link of document.querySelectorAll("nav a")) {
         link.click();
@@ -115,6 +116,7 @@ test("/docs shows every operation and schema, and finds them", () =>
       }
       return texts;
     });
+    const texts = await inTime("every link to open its view", visiting);
     assert.ok(texts.length > 80);
     for (const text of texts) assert.doesNotMatch(text, /undefined|\[object/);
     await page.getByRole("searchbox").fill("post upgrade");

@@ -8,12 +8,13 @@ import { build } from "esbuild";
 import { AccordChatTransport } from "../ai.js";
 import { Worker } from "../worker.js";
 import { becomes, connect } from "./support/clients.js";
-import { until } from "./support/until.js";
+import { inTime, until } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
 
 /** Each message as its role, followed by its texts and questions. */
 const summary = (messages) =>
   messages.map(({ role, parts }) => [role, ...parts.map((part) => part.text ?? part.data)]);
+const ended = (call) => inTime("the chat's call to end", call);
 
 describe("the AI SDK's chat", () => {
   const world = createWorld({ size: 1, auth: "allowed_origins = ['loopback']\nanonymous_manage = true" });
@@ -62,7 +63,7 @@ describe("the AI SDK's chat", () => {
         for (const { shows } of [live, resumed]) await shows(["user", "Why?"], ["assistant", text]);
         signals.dispatchEvent(new Event("next"));
       }
-      await Promise.all([sending, resuming]);
+      await ended(Promise.all([sending, resuming]));
       const loaded = await open(t);
       assert.equal(await loaded.transport.reconnectToStream(), null);
       for (const { chat, shows } of [live, resumed, loaded]) {
@@ -82,19 +83,19 @@ describe("the AI SDK's chat", () => {
     const accord = connect(t, world.cluster.urls, { username: "sample-a" });
     const { id } = await accord.openDirect(world.channel.server, [], { agent: "dice" });
     const first = await open(t, id, {});
-    await first.chat.sendMessage({ text: "Save it" });
+    await ended(first.chat.sendMessage({ text: "Save it" }));
     const second = await open(t, id, {});
     const question = { text: "Where?", data: { kind: "path" } };
     for (const { chat, shows } of [first, second]) {
       await shows(["user", "Save it"], ["assistant", "Well.", question]);
-      await chat.resumeStream();
+      await ended(chat.resumeStream());
       await shows(["user", "Save it"], ["assistant", "Well.", question]);
     }
-    await second.chat.sendMessage({ text: "/tmp" });
+    await ended(second.chat.sendMessage({ text: "/tmp" }));
     const answer = ["assistant", "Well. In /tmp.", { ...question, reply: "/tmp" }];
     for (const { shows } of [second, await open(t, id, {})])
       await shows(["user", "Save it"], answer, ["user", "/tmp"]);
-    await first.chat.resumeStream();
+    await ended(first.chat.resumeStream());
     await first.shows(["user", "Save it"], answer);
   });
 
@@ -103,17 +104,17 @@ describe("the AI SDK's chat", () => {
     const { chat, transport, shows } = await open(t);
     const queued = chat.sendMessage({ text: "queued" });
     await until("the send", () => chat.status === "submitted");
-    await Promise.all([transport.stop(), queued]);
+    await ended(Promise.all([transport.stop(), queued]));
     await work(t, async (job) => {
       await job.stream(job.text);
       await (job.text === "waiting" ? job.ask("Sure?") : once(job.signal, "abort"));
     });
     const running = chat.sendMessage({ text: "running" });
     await shows(["user", "queued"], ["user", "running"], ["assistant", "running"]);
-    await Promise.all([transport.stop(), running]);
+    await ended(Promise.all([transport.stop(), running]));
     assert.deepEqual([chat.status, chat.lastMessage.metadata], ["ready", { interrupted: true }]);
-    await chat.sendMessage({ text: "waiting" });
-    await transport.stop();
+    await ended(chat.sendMessage({ text: "waiting" }));
+    await ended(transport.stop());
     const jobs = await world.cluster.request(`${world.channel.path}/jobs`);
     assert.deepEqual(
       jobs.map(({ state }) => state),
@@ -123,12 +124,14 @@ describe("the AI SDK's chat", () => {
 
   it("reports a message that it cannot send, or that no agent receives", async (t) => {
     const { chat } = await open(t);
-    await chat.sendMessage({
-      text: "Look",
-      files: [{ type: "file", mediaType: "text/plain", url: "data:," }],
-    });
+    await ended(
+      chat.sendMessage({
+        text: "Look",
+        files: [{ type: "file", mediaType: "text/plain", url: "data:," }],
+      }),
+    );
     assert.match(chat.error.message, /only text/);
-    await chat.sendMessage({ text: "Anyone?" });
+    await ended(chat.sendMessage({ text: "Anyone?" }));
     assert.match(chat.error.message, /No agent/);
   });
 

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { build } from "esbuild";
 import { becomes } from "./support/clients.js";
+import { inTime } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
 
 const example = (title) =>
@@ -52,10 +53,11 @@ describe("editors", () => {
     await page?.reload();
     page ??= await world.tab();
     await page.addScriptTag({ content: await bundle(name) });
-    await page.evaluate(
+    const starting = page.evaluate(
       ([urls, token, { server, id }, user]) => start(new Accord(urls, { token }), server, id, user),
       [cluster.urls, cluster.token(user, { allow }), channel, user],
     );
+    await inTime("the editor to start", starting);
     return page;
   }
 
@@ -64,7 +66,10 @@ describe("editors", () => {
   it("Tiptap inserts its template once, shares text, and shows one caret after reloads", async () => {
     const ada = await open("tiptap", "ada");
     await ada.getByText("Agenda").waitFor();
-    await ada.evaluate(() => provider.flush());
+    await inTime(
+      "the flush",
+      ada.evaluate(() => provider.flush()),
+    );
     const bea = await open("tiptap", "bea");
     // A cursor that stays behind lasts 30 s, so each one is counted when the next appears.
     for (let reloads = 0; reloads < 3; reloads++) {
@@ -105,13 +110,15 @@ describe("editors", () => {
   });
 
   it("a document from y-indexeddb is not uploaded again, but its offline edits are", async () => {
-    const sync = (page) =>
-      page.evaluate(async () => {
+    const sync = (page) => {
+      const syncing = page.evaluate(async () => {
         provider.connect();
         await provider.flush();
         await cached();
         return doc.getText().length;
       });
+      return inTime("the document to be saved", syncing);
+    };
     const page = await open("cached", "ada");
     await page.evaluate(() => doc.getText().insert(0, "text ".repeat(4_000)));
     await page.evaluate(() => doc.getText().delete(0, 10_000));
@@ -127,7 +134,10 @@ describe("editors", () => {
 
     await open("cached", "ada", { page });
     await page.evaluate(() => doc.getText().insert(0, "!"));
-    await page.evaluate(() => cached());
+    await inTime(
+      "the cache",
+      page.evaluate(() => cached()),
+    );
     await open("cached", "ada", { page });
     assert.equal(await sync(page), 10_001);
     const added = JSON.stringify(await readState()).length - JSON.stringify(stored).length;

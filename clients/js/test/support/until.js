@@ -13,3 +13,12 @@ export async function until(what, condition) {
   }
   throw new Error(`Gave up waiting for ${what}.`);
 }
+
+/** Awaits a promise with the same deadline. The runner's timeout would end the file, and keep no evidence. */
+export function inTime(what, promise) {
+  let timer;
+  const late = new Promise((_, reject) => {
+    timer = setTimeout(reject, PATIENCE_MS, new Error(`Gave up waiting for ${what}.`));
+  });
+  return Promise.race([promise, late]).finally(() => clearTimeout(timer));
+}
