@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { afterEach } from "node:test";
 import { promisify } from "node:util";
 import { AXE_PATH, launchBrowser } from "../../clients/js/test/support/browser.js";
 import { freePort } from "../../clients/js/test/support/cluster.js";
@@ -13,6 +14,11 @@ import { keepFailure, logs } from "../../clients/js/test/support/failure.js";
 import { PATIENCE_MS, until } from "../../clients/js/test/support/until.js";
 
 const PORTS = 7;
+
+/** The `check` function of the running example. */
+let checkRunning;
+// This hook runs before those of `open`, so the test's pages are still open.
+afterEach((t) => checkRunning?.(t.passed));
 
 export async function startExample(name, env = {}) {
   const folder = mkdtempSync(join(tmpdir(), "accord-example-"));
@@ -28,10 +34,9 @@ export async function startExample(name, env = {}) {
     });
   let browser;
   const errors = [];
-  /** The tests that have closed their first page. */
-  const ended = new Set();
+  const clusterLog = join(folder, "cluster.log");
   logs.set("example", () => output);
-  logs.set("cluster", () => readFileSync(join(folder, "cluster.log"), "utf8"));
+  logs.set("cluster", () => (existsSync(clusterLog) ? readFileSync(clusterLog, "utf8") : ""));
 
   function start() {
     child = spawn(join(import.meta.dirname, "../run"), [name, "--port", port, "--data-dir", folder], {
@@ -49,20 +54,33 @@ export async function startExample(name, env = {}) {
     return printed(result, output.length);
   }
 
-  async function stop() {
-    child.kill();
-    await Promise.all([closed, browser?.close()]);
-    rmSync(folder, { recursive: true, force: true });
-    assert.deepEqual(errors, []);
+  /** Keeps the evidence of a failure. Fails if a page had an uncaught error since the last call. */
+  async function check(passed) {
+    const uncaught = errors.splice(0);
+    if (uncaught.length > 0) console.error(uncaught);
+    if (!passed || uncaught.length > 0) await keepFailure(browser);
+    assert.deepEqual(uncaught, []);
+  }
+
+  async function stop(passed = true) {
+    checkRunning = undefined;
+    try {
+      await check(passed);
+    } finally {
+      child.kill();
+      await Promise.all([closed, browser?.close()]);
+      rmSync(folder, { recursive: true, force: true });
+    }
   }
 
   try {
     await start();
     browser = await launchBrowser();
   } catch (error) {
-    await stop();
+    await stop(false);
     throw error;
   }
+  checkRunning = check;
 
   return {
     url,
@@ -82,11 +100,7 @@ export async function startExample(name, env = {}) {
     /** Opens a page as a new guest. `prepare` runs before it loads. */
     async open(t, address = url, prepare = () => {}) {
       const page = await browser.newPage({ viewport: { width: 1000, height: 720 } });
-      t.after(async () => {
-        if (!t.passed && !ended.has(t)) await keepFailure(browser);
-        ended.add(t);
-        await page.close();
-      });
+      t.after(() => page.close());
       page.setDefaultTimeout(PATIENCE_MS);
       page.on("pageerror", (error) => errors.push(error.stack));
       await prepare(page);

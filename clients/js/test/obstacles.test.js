@@ -7,6 +7,7 @@ import { promisify } from "node:util";
 import { launchBrowser } from "./support/browser.js";
 import { connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { keepFailure } from "./support/failure.js";
 import { ID, page, scripted } from "./support/scripted.js";
 import { serve, startSite, texts } from "./support/world.js";
 
@@ -124,7 +125,10 @@ describe("a real node", () => {
   it("a send is rejected if a proxy removes the CORS headers", async (t) => {
     const proxy = await serve((_, response) => response.end("[]"));
     const browser = await launchBrowser();
-    t.after(() => browser.close());
+    t.after(async () => {
+      if (!t.passed) await keepFailure(browser);
+      await browser.close();
+    });
     const tab = await browser.newPage();
     await tab.goto(await startSite());
     const problem = await tab.evaluate(

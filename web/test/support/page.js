@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import { afterEach } from "node:test";
 import { AXE_PATH } from "../../../clients/js/test/support/browser.js";
 import { becomes } from "../../../clients/js/test/support/clients.js";
 import { keepFailure } from "../../../clients/js/test/support/failure.js";
@@ -12,8 +13,14 @@ export const DESKTOP = { width: 1280, height: 780 };
 export const PHONE = { width: 360, height: 740 };
 export const TOUCH_PHONE = { viewport: PHONE, isMobile: true, hasTouch: true };
 
-/** The errors whose evidence an inner call of `browse` has kept. */
+/** The errors of the current test whose evidence `browse` has kept. */
 const reported = new Set();
+
+// A test that fails outside `browse` has no page, but its nodes have logs.
+afterEach(async (t) => {
+  if (!t.passed && reported.size === 0) await keepFailure();
+  reported.clear();
+});
 
 /** Runs a test in a browser profile of its own, which fails on an uncaught error or a violation of the CSP. */
 export async function browse(browser, url, body, device = {}) {

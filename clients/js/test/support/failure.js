@@ -18,7 +18,7 @@ export async function keepFailure(browser) {
   mkdirSync(parent, { recursive: true });
   const folder = mkdtempSync(join(parent, `failed-${basename(process.argv[1], ".test.js")}-`));
   const texts = [...logs].map(([name, read]) => [`${name}.log`, read()]);
-  const pages = browser.contexts().flatMap((context) => context.pages());
+  const pages = browser?.contexts().flatMap((context) => context.pages()) ?? [];
   for (const [index, page] of pages.entries()) {
     const name = `page-${index + 1}`;
     const timeout = CAPTURE_MS;
