@@ -7,11 +7,12 @@ logs="$1" status="$2"
 readonly LINES_MAX=80
 
 # Prints the arguments that select each failed test in a suite's log, as cargo-nextest, pytest and node --test
-# report them.
+# report them. For node --test, the argument is a file, and the names of its failed tests follow as comments.
 failed_tests() {
     sed -nE -e 's/^ *(FAIL|TIMEOUT|SIG[A-Z]+) \[[^]]*\]( \([^)]*\))? [^ ]+ ([^ ]+)$/-- --exact \3/p' \
         -e 's/^(FAILED|ERROR) ([^ []+\.py[^ []*).*/\2/p' \
-        -e 's/^test at (file:\/\/)?([^ ]+\.js):[0-9]+:[0-9]+$/\2/p' "$1" | awk '!seen[$0]++'
+        -e '/^test at (file:\/\/)?([^ ]+\.js):[0-9]+:[0-9]+$/ { s//\2/p; n; s/ \([0-9.]+ms\)$//; s/^✖ /# /p; }' \
+        "$1" | awk '/^# / || !seen[$0]++'
 }
 
 failed=()
@@ -34,6 +35,7 @@ if ((${#failed[@]} == 0)); then
     echo "== failed, but $logs/failed does not name the suite; see the output above"
     exit 1
 fi
+echo "== the logs are in $logs; the next run moves them to $logs-failed"
 echo "== failed; these commands repeat the failures"
 for suite in "${failed[@]}"; do
     mapfile -t tests < <(failed_tests "$logs/$suite.log")
@@ -42,7 +44,12 @@ for suite in "${failed[@]}"; do
     elif ((${#tests[@]} == 0)); then
         echo "  make test SUITE=$suite"
     else
-        printf "  make test SUITE=$suite ARGS='%s'\n" "${tests[@]}"
+        for line in "${tests[@]}"; do
+            case "$line" in
+            "# "*) echo "    $line" ;;
+            *) echo "  make test SUITE=$suite ARGS='$line'" ;;
+            esac
+        done
     fi
 done
 exit 1

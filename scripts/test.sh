@@ -3,6 +3,7 @@
 #
 # Independent suites run at the same time, and a failed suite stops no other. The output ends with the skipped tests,
 # the failed tests, and the command that repeats each failure. The logs stay in $CARGO_TARGET_DIR/test-logs.
+# The next run moves those of a failed run to test-logs-failed, and deletes the ones that were there.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/env.sh
@@ -110,6 +111,8 @@ if (($#)) && [[ " ${SUITES[*]} " != *" $1 "* ]]; then
     echo "test: there is no suite $1; choose one of: ${SUITES[*]}" >&2
     exit 2
 fi
+# The command that repeats a rare failure must not delete its evidence.
+if [[ -s "$logs/failed" ]]; then rm -rf "$logs-failed" && mv "$logs" "$logs-failed" || exit; fi
 rm -rf "$logs" && mkdir -p "$logs" || exit
 # Samples of an earlier build must not be validated again.
 if (($# == 0)) || [[ "$*" == rust ]]; then rm -rf "$answers" || exit; fi

@@ -1,5 +1,6 @@
-"""scripts/test-report.sh names every skipped and failed test."""
+"""scripts/test-report.sh names every skipped and failed test, and test.sh keeps their logs."""
 
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -11,7 +12,9 @@ LOGS = {
     "        FAIL [   3.104s] ( 12/900) accord::it paging::last_page\n",
     "sim": "        FAIL [  61.300s] ( 7/58) accord-raft::sim clocks::jump\n",
     "python": "FAILED tests/test_state.py::test_counter[3] - assert 1 == 2\n",
-    "web": "✖ failing tests:\n\ntest at test/chat.test.js:31:1\n✖ posts a message (12ms)\n",
+    "web": "✖ failing tests:\n\ntest at test/chat.test.js:31:1\n✖ posts a message (12ms)\n"
+    "  Error: late\n\ntest at test/chat.test.js:50:1\n✖ edits (twice) (3.5ms)\n\n"
+    "test at test/inbox.test.js:9:1\n✖ posts a message\n",
     "js": "a lint failed\n",
 }
 
@@ -32,6 +35,10 @@ def test_the_report_ends_with_a_command_for_each_failure(tmp_path):
         "  make test SUITE=sim ARGS='-- --exact clocks::jump'",
         "  make test SUITE=python ARGS='tests/test_state.py::test_counter'",
         "  make test SUITE=web ARGS='test/chat.test.js'",
+        "    # posts a message",
+        "    # edits (twice)",
+        "  make test SUITE=web ARGS='test/inbox.test.js'",
+        "    # posts a message",
         "  make test SUITE=js",
     ]
 
@@ -45,3 +52,18 @@ def test_a_skipped_test_is_listed_but_does_not_fail_the_run(tmp_path):
 
 def test_a_failure_that_was_not_recorded_still_fails_the_run(tmp_path):
     assert report(tmp_path, 1).returncode == 1
+
+
+def test_the_logs_of_the_last_failed_run_outlast_later_runs(tmp_path):
+    scripts = shutil.copytree(SCRIPT.parent, tmp_path / "scripts")
+    (scripts / "env.sh").write_text(f"CARGO_TARGET_DIR='{tmp_path}' ACCORD_CACHE='{tmp_path}'\n")
+    # This stand-in for the suite logs its last argument, and fails unless that is "passes".
+    (scripts / "phase.sh").write_text('#!/bin/bash\necho "${!#}"\n[[ "${!#}" == passes ]]\n')
+
+    def run(word):
+        command = [scripts / "test.sh", "rust", word]
+        return subprocess.run(command, capture_output=True).returncode
+
+    for failure in ["first", "second"]:
+        assert [run(word) for word in [failure, "passes", "passes"]] == [1, 0, 0]
+        assert (tmp_path / "test-logs-failed/rust.log").read_text() == f"{failure}\n"
