@@ -9,6 +9,8 @@ import argparse
 import itertools
 import json
 import math
+import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -31,22 +33,47 @@ Run = dict[str, dict[str, Any]]
 Pair = tuple[Run, Run]
 
 
+class RoundError(Exception):
+    """A round gave no valid figures."""
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--pairs", type=positive, default=10)
-    parser.add_argument("base", type=Path, help="the accord program to compare with")
-    parser.add_argument("new", type=Path, help="the accord program to judge")
-    parser.add_argument("arguments", nargs="*", help="cases and options of accord bench, after --")
+    parser.add_argument(
+        "--pairs",
+        type=positive,
+        default=10,
+        help="number of pairs of runs; an interval needs at least 6 (default: %(default)s)",
+    )
+    parser.add_argument("base", type=executable, help="the accord program to compare with")
+    parser.add_argument("new", type=executable, help="the accord program to judge")
+    parser.add_argument(
+        "arguments",
+        nargs="*",
+        default=[],
+        help="cases and options of accord bench, after --; this script sets --rounds and --json",
+    )
     options = parser.parse_args()
+    if {"-h", "--help"} & set(options.arguments):
+        print(parser.format_help(), flush=True)
+        sys.exit(subprocess.run([options.new.absolute(), "bench", "--help"]).returncode)
 
-    pairs = []
-    for number in range(options.pairs):
-        print(f"pair {number + 1} of {options.pairs}", file=sys.stderr)
-        order = -1 if number % 2 else 1
-        programs = [options.base, options.new][::order]
-        base, new = [measure(program, options.arguments) for program in programs][::order]
-        pairs.append((base, new))
-    print("\n".join(table(pairs)))
+    pairs: list[Pair] = []
+    try:
+        for number in range(options.pairs):
+            print(f"pair {number + 1} of {options.pairs}", file=sys.stderr)
+            order = -1 if number % 2 else 1
+            programs = [options.base, options.new][::order]
+            base, new = [measure(program, options.arguments) for program in programs][::order]
+            pairs.append((base, new))
+    except KeyboardInterrupt:
+        print(f"interrupted after {len(pairs)} of {options.pairs} pairs", file=sys.stderr)
+        sys.exit(128 + signal.SIGINT)
+    except RoundError as error:
+        sys.exit(f"{error}\nstopped after {len(pairs)} of {options.pairs} pairs")
+    finally:
+        if pairs:
+            print("\n".join(table(pairs)), flush=True)
 
 
 def positive(text: str) -> int:
@@ -55,17 +82,36 @@ def positive(text: str) -> int:
     return number
 
 
+def executable(text: str) -> Path:
+    if not (Path(text).is_file() and os.access(text, os.X_OK)):
+        raise argparse.ArgumentTypeError(f"{text} is not an executable file")
+    return Path(text)
+
+
 def measure(program: Path, arguments: Sequence[str]) -> Run:
-    """Runs one round. Exits if the run fails its own checks, because its figures are invalid."""
+    """Runs one round. Raises RoundError if it fails its own checks."""
     with tempfile.TemporaryDirectory() as folder:
         results = Path(folder, "results.jsonl")
         command = [program.absolute(), "bench", "--rounds", "1", "--json", results, *arguments]
         try:
-            done = subprocess.run(list(map(str, command)), capture_output=True, text=True)
+            process = subprocess.Popen(
+                list(map(str, command)),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+                text=True,
+            )
         except OSError as error:
-            sys.exit(f"cannot run {program}: {error.strerror}")
-        if done.returncode != 0:
-            sys.exit(f"{program} failed with status {done.returncode}:\n{done.stderr}")
+            raise RoundError(f"cannot run {program}: {error.strerror}") from error
+        try:
+            _, errors = process.communicate()
+        except KeyboardInterrupt:
+            # subprocess.run would kill the benchmark before it has deleted its cluster's data.
+            process.send_signal(signal.SIGINT)
+            process.communicate()
+            raise
+        if process.returncode != 0:
+            status = process.returncode
+            raise RoundError(f"{program} failed with status {status}:\n{errors.rstrip()}")
         rows = [json.loads(line) for line in results.read_text().splitlines()]
     return {row["case"]: row for row in rows if "case" in row}
 
@@ -73,20 +119,36 @@ def measure(program: Path, arguments: Sequence[str]) -> Run:
 def table(pairs: Sequence[Pair]) -> Iterator[str]:
     row = "{:<20}{:<17}{:>10}{:>10}{:>10}   {}".format
     yield row("case", "median of", "base", "new", "new/base", f"{CONFIDENCE:.0%} interval")
-    for (case, first), (field, label) in itertools.product(pairs[0][1].items(), FIELDS.items()):
-        found = [[run.get(case, {}).get(field, 0) for run in pair] for pair in pairs]
-        values = [pair for pair in found if all(pair)]
-        if not values:
+    cases = {case: first for run in pairs[0] for case, first in run.items()}
+    for (case, first), (field, label) in itertools.product(cases.items(), FIELDS.items()):
+        found = [[run.get(case, {}).get(field) for run in pair] for pair in pairs]
+        if not any(map(any, found)):
             continue
-        ratios = [new / base for base, new in values]
-        bounds = median_interval(ratios)
-        yield row(
-            first.get("name", case),
-            label,
-            *(rounded(statistics.median(side)) for side in zip(*values, strict=True)),
-            f"{statistics.median(ratios):.1%}",
-            "{:.1%} to {:.1%}".format(*bounds) if bounds else "too few pairs",
+        values = [pair for pair in found if None not in pair]
+        line = row(first.get("name", case), label, *columns(values))
+        missing = len(found) - len(values)
+        yield (
+            f"{line} (a figure is missing in {missing} of {len(found)} pairs)" if missing else line
         )
+
+
+def columns(values: Sequence[Sequence[Any]]) -> list[str]:
+    """Returns the median of each build, the median ratio, and its interval."""
+    if not values:
+        return ["-"] * 4
+    ratios = [ratio(base, new) for base, new in values]
+    bounds = median_interval(ratios)
+    return [
+        *(rounded(statistics.median(side)) for side in zip(*values, strict=True)),
+        f"{statistics.median(ratios):.1%}",
+        "{:.1%} to {:.1%}".format(*bounds) if bounds else "too few pairs",
+    ]
+
+
+def ratio(base: float, new: float) -> float:
+    if base == 0:
+        return math.inf if new else 1.0
+    return new / base
 
 
 def median_interval(values: Sequence[float]) -> tuple[float, float] | None:
