@@ -12,7 +12,7 @@ use super::backups::BackupClient;
 use super::companion::Companion;
 use super::ending::membership::addresses;
 use super::settings::{Nemesis, Settings, shares_loopback};
-use super::{Say, Verdict, artifacts, ending, unattended};
+use super::{Say, Verdict, artifacts, coverage, ending, unattended};
 use crate::agents::tally::Webhook;
 use crate::agents::{Endpoint, Script};
 use crate::checker::{self, Anomaly, Property, Report};
@@ -203,34 +203,21 @@ pub async fn run_with(
     Box::pin(ending::workers::finish(&context, &ending, settings.seed)).await;
     Box::pin(ending::changes::look(&context, &ending, settings.seed)).await;
     Box::pin(ending::state::look(&context, &ending, settings.seed)).await;
-    for workload in &settings.workloads {
-        if matches!(workload, Workload::State(kind) if context.state.channel(*kind).is_none()) {
-            say(&format!(
-                "the {workload} workload did not run: the program has no channel state"
-            ));
-        }
-    }
     let members_snapshot = Box::pin(ending::members::look(&context, &ending)).await;
-    if members_snapshot.is_none() && settings.workloads.contains(&Workload::Members) {
-        say("the members workload did not run: it could not create private channels");
-    }
     Box::pin(ending::quota::look(&context, &ending, settings.seed)).await;
-    if context.quota.channels().is_empty() && settings.workloads.contains(&Workload::Quota) {
-        say("the quota workload did not run: it could not set a quota");
-    }
     Box::pin(ending::workers::look(&context, &ending, settings.seed)).await;
-    if context.workers.channels().is_empty() && settings.workloads.contains(&Workload::Workers) {
-        say("the workers workload did not run: it could not add an agent");
-    }
     Box::pin(ending::subscriptions::look(
         &context,
         &ending,
         settings.seed,
     ))
     .await;
-    let has_subscribed = !context.subscriptions.subscriptions().is_empty();
-    if !has_subscribed && settings.workloads.contains(&Workload::Subscriptions) {
-        say("the subscriptions workload did not run: it could not subscribe");
+    for absent in coverage::absent_workloads(settings, &context, members_snapshot.is_some()) {
+        say(&absent);
+        // An old program lacks the newer features.
+        if !settings.begins_with_old_binary() {
+            reasons.push(absent);
+        }
     }
     let _ = phase.send(Phase::Done);
     reasons.extend(drained(&mut subscribers, "a subscriber").await);
@@ -276,6 +263,8 @@ pub async fn run_with(
     if !settings.is_unattended && kinds.iter().all(|it| it.need() != nemesis::Need::Rejoin) {
         report_unprovoked_damage(&world, &mut report);
     }
+    let calls = endpoint.as_ref().map(|it| it.ledger().len());
+    reasons.extend(coverage::gaps(settings, &report, calls));
     let oddities = context.oddities();
     let verdict = judge(&report, &oddities, &mut reasons);
     let mut episode = Episode {

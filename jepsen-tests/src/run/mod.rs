@@ -5,6 +5,7 @@ pub mod artifacts;
 mod backups;
 pub mod campaign;
 pub mod companion;
+mod coverage;
 pub mod ending;
 pub mod episode;
 pub mod reshape;

@@ -13,13 +13,16 @@ use super::backend::{AUTH_KEYS, Application, Backend};
 use super::crowd::Command;
 use super::residents::Residents;
 use super::site::Site;
-use super::tally::Summary;
+use super::tally::{Operation, Summary};
 use super::{Error, Settings, table};
 
 /// Errors that no fault explains: a gap or a repeat among a channel's messages, an unreadable response, or status 500.
 const VIOLATIONS: [&str; 3] = [": out of order", "malformed", ": 500"];
-/// The frames that show that the users, and then the visitors, have achieved something.
-const REQUIRED_FRAMES: [&[&str]; 2] = [&["ack", "message"], &["joined"]];
+/// What the users, and then the visitors, must achieve at least once.
+const REQUIRED: [&[Operation]; 2] = [
+    &[Operation::Post, Operation::Delivery, Operation::Agent],
+    &[Operation::Join, Operation::Leave],
+];
 
 pub struct Load<'a> {
     settings: &'a Settings,
@@ -117,7 +120,7 @@ impl Companion for Load<'_> {
     fn stop(&mut self) -> LocalBoxFuture<'_, Vec<String>> {
         Box::pin(async {
             match self.end().await {
-                Ok(seen) => (seen.iter().zip(REQUIRED_FRAMES))
+                Ok(seen) => (seen.iter().zip(REQUIRED))
                     .flat_map(|(seen, required)| violations(seen, required))
                     .collect(),
                 Err(error) => vec![format!("the community: {error}")],
@@ -126,19 +129,21 @@ impl Companion for Load<'_> {
     }
 }
 
-fn violations(seen: &Summary, required: &[&str]) -> Vec<String> {
+fn violations(seen: &Summary, required: &[Operation]) -> Vec<String> {
     let errors = seen.errors.iter();
     let errors = errors.filter(|(label, _)| VIOLATIONS.iter().any(|it| label.contains(it)));
     let errors = errors.map(|(label, count)| format!("the community saw {count} × {label}"));
-    let missing = required.iter().filter(|it| !seen.frames.contains_key(**it));
-    let missing = missing.map(|kind| format!("the community received no \"{kind}\" frame"));
+    let missing = required
+        .iter()
+        .filter(|it| !seen.operations.contains_key(*it));
+    let missing = missing.map(|it| format!("the community completed no {} operation", it.name()));
     errors.chain(missing).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::community::tally::{Operation, Tally};
+    use crate::community::tally::Tally;
 
     #[test]
     fn a_gap_is_a_violation_and_a_refusal_is_none() {
@@ -146,12 +151,13 @@ mod tests {
         tally.count_error(Operation::Post, "503 unavailable");
         tally.count_error(Operation::Delivery, "out of order");
         tally.count_error(Operation::Search, "500 internal");
-        tally.count_frame("message", 100);
+        tally.record(Operation::Post, Duration::ZERO);
+        tally.record(Operation::Delivery, Duration::ZERO);
         let expected = [
             "the community saw 1 × delivery: out of order",
             "the community saw 1 × search: 500 internal",
-            "the community received no \"ack\" frame",
+            "the community completed no agent operation",
         ];
-        assert_eq!(violations(&tally.summarize(), REQUIRED_FRAMES[0]), expected);
+        assert_eq!(violations(&tally.summarize(), REQUIRED[0]), expected);
     }
 }
