@@ -166,7 +166,7 @@ pub async fn run(settings: &GapSettings, say: Say<'_>) -> Result<Gaps, RunError>
 
 async fn channels(cluster: &Cluster, count: usize) -> Result<Vec<ChannelRef>, RunError> {
     let setup = |error: accord_jepsen::ApiError| RunError::Setup(error.to_string());
-    let api = cluster.api(1);
+    let api = cluster.api(1).retrying();
     let server = api.create_server("gap").await.map_err(setup)?.id;
     let made = stream::iter(0..count)
         .map(|number| {

@@ -139,12 +139,12 @@ async fn create_server(
     frames: impl Fn(usize) -> Vec<Value>,
 ) -> Result<String, Failure> {
     let apis = cluster.apis(&cluster.ids());
-    let server = apis[0].create_server("inbox").await?.id;
+    let server = apis[0].retrying().create_server("inbox").await?.id;
     let target = format!("/api/servers/{server}/channels");
     let create = async |number: usize| {
         let (api, name) = (&apis[number % apis.len()], format!("channel-{number}"));
         let body = json!({"name": name, "private": true, "members": [READER, AUTHOR]});
-        let created = succeeded(api.post_json(&target, &body, &[]).await?)?;
+        let created = succeeded(api.retrying().post_json(&target, &body, &[]).await?)?;
         let channel = ChannelRef {
             server: server.clone(),
             channel: created.json::<accord_jepsen::Channel>()?.id,

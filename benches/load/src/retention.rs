@@ -89,7 +89,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<bool, Failure> {
 }
 
 async fn create_channel(cluster: &Cluster, max_messages: u64) -> Result<ChannelRef, Failure> {
-    let apis = cluster.apis(&[1]);
+    let apis = [cluster.api(1).retrying()];
     let channel = apis[0].new_channel().await?;
     let patch = json!({ "retention": { "max_messages": max_messages } }).to_string();
     let headers = [("content-type", "application/json")];

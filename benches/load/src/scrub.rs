@@ -44,6 +44,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
     let cluster = start(settings).await?;
     let channels = cluster
         .api(1)
+        .retrying()
         .new_channels("scrub", settings.channels)
         .await?;
     let flood = Flood::start(&cluster.apis(&cluster.ids()), &channels, PIPELINED);
@@ -207,9 +208,10 @@ async fn sent_mib(cluster: &Cluster) -> Result<f64, Failure> {
 async fn idle(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
     let cluster = start(settings).await?;
     let apis = cluster.apis(&cluster.ids());
-    let server = apis[0].create_server("idle").await?.id;
+    let server = apis[0].retrying().create_server("idle").await?.id;
     let create = async |number: usize| {
         let created = apis[number % apis.len()]
+            .retrying()
             .create_channel(&server, &format!("idle-{number}"))
             .await?;
         let channel = ChannelRef {
@@ -258,10 +260,7 @@ async fn idle(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
 /// Requests a scrub, and returns the cluster's view once all damage is repaired.
 async fn scrub(cluster: &Cluster) -> Result<Value, Failure> {
     let api = cluster.api(1);
-    let response = api.send("POST", "/api/cluster/scrub", &[], "").await?;
-    if response.status != 202 {
-        return Err(format!("cannot start a scrub: {}", response.text()).into());
-    }
+    api.retrying().request_scrub().await?;
     wait_for_view(&api, "the scrub", |view| {
         view["scrubs_pending"] == 0 && view["replicas_damaged"] == 0
     })

@@ -48,7 +48,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
     report(&before, "at rest, without a subscription", &cluster, say).await?;
 
     let before = Usage::of(&cluster).await?;
-    succeeded(api.send("PUT", PATH, &[], "").await?)?;
+    succeeded(api.retrying().send("PUT", PATH, &[], "").await?)?;
     await_no_lag(&api).await?;
     report(&before, "creating the subscription", &cluster, say).await?;
 
@@ -75,12 +75,12 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
 /// Creates channels with one message each.
 async fn create_channels(cluster: &Cluster, count: usize) -> Result<Vec<ChannelRef>, Failure> {
     let apis = cluster.apis(&cluster.ids());
-    let server = apis[0].create_server("subscriptions").await?.id;
+    let server = apis[0].retrying().create_server("subscriptions").await?.id;
     let create = async |number: usize| {
         let (api, name) = (&apis[number % apis.len()], format!("channel-{number}"));
         let channel = ChannelRef {
             server: server.clone(),
-            channel: api.create_channel(&server, &name).await?.id,
+            channel: api.retrying().create_channel(&server, &name).await?.id,
         };
         post_until_acknowledged(&apis, &channel, "bench", "first", "first", SOON).await?;
         Ok::<_, Failure>(channel)

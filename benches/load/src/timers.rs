@@ -137,7 +137,7 @@ pub async fn run(settings: &TimerSettings, say: Say<'_>) -> Result<Punctuality, 
 }
 
 async fn make(apis: &Arc<Vec<Api>>, settings: &TimerSettings) -> Result<Vec<ChannelRef>, RunError> {
-    let server = apis[0].create_server("timers").await;
+    let server = apis[0].retrying().create_server("timers").await;
     let server = server.map_err(|error| request("making a server", &error))?;
     let made = stream::iter(0..settings.channels).map(|number| {
         let (apis, server) = (Arc::clone(apis), server.id.clone());

@@ -77,7 +77,7 @@ pub async fn run(crowd: &Crowd, others: &Handle) -> Result<Costs, Failure> {
     })
     .await?;
     let (apis, each) = (cluster.apis(&cluster.ids()), crowd.joins.unwrap_or(1));
-    let channels = make(&apis[0], crowd.users / crowd.members * each).await?;
+    let channels = make(&apis[0].retrying(), crowd.users / crowd.members * each).await?;
     let connect =
         |sockets: &mut JoinSet<_>, seen: &Arc<Seen>, users: Range<usize>, shift: usize| {
             for user in users {

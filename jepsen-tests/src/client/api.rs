@@ -10,10 +10,14 @@ use serde_json::{Value, json};
 use super::http::{Http, HttpError, Response};
 use super::socket::{ConnectError, ConnectOptions, MULTIPLEXED_PATH, RICH, Socket};
 use super::wire::{Channel, ChannelRef, ChannelView, ClusterView, Message, Problem, Server};
+use crate::rng::Rng;
 use crate::wait::{TimedOut, wait_until};
 
 /// The largest page that the contract allows.
 const PAGE_MAX: usize = 1000;
+/// How long [`Api::retrying`] repeats a request.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
+const KEY_HEADER: &str = "idempotency-key";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {
@@ -68,6 +72,7 @@ pub struct Api {
     http: Http,
     node: u64,
     address: SocketAddr,
+    is_retrying: bool,
 }
 
 impl Api {
@@ -76,12 +81,25 @@ impl Api {
             http,
             node,
             address,
+            is_retrying: false,
+        }
+    }
+
+    /// Returns a client that repeats a request after status 429 or 503, as the client libraries do. It gives each
+    /// POST an idempotency key. Use it to set up a benchmark, and never for what is measured or checked.
+    pub fn retrying(&self) -> Self {
+        Self {
+            is_retrying: true,
+            ..self.clone()
         }
     }
 
     /// The same node, with another token or none in requests and upgrades.
     pub fn with_token(&self, token: Option<&str>) -> Self {
-        Self::new(self.http.with_token(token), self.node, self.address)
+        Self {
+            http: self.http.with_token(token),
+            ..*self
+        }
     }
 
     /// The node's id in its cluster.
@@ -102,7 +120,36 @@ impl Api {
         body: impl Into<bytes::Bytes>,
     ) -> Result<Response, HttpError> {
         let url = format!("{}://{}{target}", self.http.access().scheme(), self.address);
+        if self.is_retrying {
+            return Box::pin(self.send_with_retries(method, &url, headers, body.into())).await;
+        }
         self.http.send(method, &url, headers, body).await
+    }
+
+    async fn send_with_retries(
+        &self,
+        method: &str,
+        url: &str,
+        headers: &[(&str, &str)],
+        body: bytes::Bytes,
+    ) -> Result<Response, HttpError> {
+        let key = Rng::fresh().next_u64().to_string();
+        let mut headers = headers.to_vec();
+        if method == "POST" && headers.iter().all(|(name, _)| *name != KEY_HEADER) {
+            headers.push((KEY_HEADER, &key));
+        }
+        let send = || self.http.send(method, url, &headers, body.clone());
+        let answered = wait_until("an available node", RETRY_TIME_MAX, || async {
+            match send().await {
+                Ok(response) if matches!(response.status, 429 | 503) => Err(response.text()),
+                answer => Ok(answer),
+            }
+        });
+        match answered.await {
+            Ok(answer) => answer,
+            // The caller reports the last refusal.
+            Err(_) => send().await,
+        }
     }
 
     pub async fn get(&self, target: &str) -> Result<Response, HttpError> {
@@ -208,7 +255,7 @@ impl Api {
         text: &str,
         key: &str,
     ) -> Result<Message, ApiError> {
-        self.post_with(channel, username, text, &[("idempotency-key", key)])
+        self.post_with(channel, username, text, &[(KEY_HEADER, key)])
             .await
     }
 
@@ -581,6 +628,15 @@ mod tests {
         assert_eq!(message.unwrap().seq, 1);
         let refused = post_until_acknowledged(&apis, &channel, "u", "m", "k", deadline).await;
         assert!(refused.unwrap_err().last.contains("busy"));
+    }
+
+    #[tokio::test]
+    async fn only_a_retrying_client_repeats_a_refused_request() {
+        let [busy, invalid] = ["503 Service Unavailable", "422 Unprocessable"];
+        let answers = [busy, busy, busy, invalid].map(|status| http(status, "", ""));
+        let api = scripted(answers.to_vec()).await;
+        assert_eq!(api.get("/").await.unwrap().status, 503);
+        assert_eq!(api.retrying().get("/").await.unwrap().status, 422);
     }
 
     #[tokio::test]

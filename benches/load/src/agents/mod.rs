@@ -78,11 +78,12 @@ impl Site {
         };
         let cluster = Box::pin(Cluster::start(options)).await?;
         let apis = cluster.apis(&cluster.ids());
-        let server = apis[0].create_server("agents").await?.id;
+        let api = apis[0].retrying();
+        let server = api.create_server("agents").await?.id;
         let target = format!("/api/servers/{server}/agents/{AGENT}");
         let definition = json!({"kind": "worker", "reply": "stream"}).to_string();
         let headers = [("content-type", "application/json")];
-        let response = apis[0].send("PUT", &target, &headers, definition).await?;
+        let response = api.send("PUT", &target, &headers, definition).await?;
         if response.status != 200 {
             return Err(format!("cannot add an agent: {}", response.text()).into());
         }
@@ -107,7 +108,8 @@ impl Site {
 
     async fn create_channel(&self, number: usize) -> Result<ChannelRef, Failure> {
         let name = format!("channel-{number}");
-        let created = self.api(number).create_channel(&self.server, &name).await?;
+        let api = self.api(number).retrying();
+        let created = api.create_channel(&self.server, &name).await?;
         Ok(self.channel(&created.id))
     }
 

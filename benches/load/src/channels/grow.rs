@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use accord_jepsen::run::Say;
-use accord_jepsen::{Rng, Standing, wait_until};
+use accord_jepsen::{Rng, Standing};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -17,7 +17,6 @@ use super::{BenchError, Settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-const ELECTION_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
 struct Overview {
@@ -84,19 +83,9 @@ async fn overview(bench: &Bench) -> Result<Overview, BenchError> {
     overview.map_err(|error| BenchError::request("GET /api/cluster", &error))
 }
 
-/// Repeats the request while the directory has no leader.
 async fn request(bench: &Bench, path: &str, body: Value) -> Result<(), BenchError> {
     let target = format!("/api/cluster{path}");
-    let answered = wait_until("the directory's leader", ELECTION_MAX, || async {
-        match bench.api(1).post_json(&target, &body, &[]).await {
-            Ok(response) if response.text().contains("/problems/unavailable") => {
-                Err(response.text())
-            }
-            answer => Ok(answer),
-        }
-    });
-    let answer = answered.await;
-    match answer.map_err(|error| BenchError::request(&target, &error))? {
+    match bench.api(1).retrying().post_json(&target, &body, &[]).await {
         Ok(response) if response.status < 300 => Ok(()),
         Ok(response) => Err(BenchError::request(&target, &response.text())),
         Err(error) => Err(BenchError::request(&target, &error)),

@@ -81,6 +81,7 @@ async fn make_servers(
     for number in 0..count.max(1) {
         let made = bench
             .api(1)
+            .retrying()
             .create_server(&format!("server {number}"))
             .await;
         let server = made.map_err(|error| BenchError::request("making a server", &error))?;

@@ -11,6 +11,7 @@ use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::Error;
+use super::populate::insist;
 use super::site::Line;
 use crate::http::{Request, Response};
 
@@ -38,7 +39,8 @@ struct Batch {
 impl<'a> Subscriber<'a> {
     /// Subscribes to all events, including those of direct conversations.
     pub async fn subscribe(lines: &'a [Line]) -> Result<Self, Error> {
-        send(&lines[0], Method::PUT, "", Some(json!({"direct": true}))).await?;
+        let request = Request::new(Method::PUT, PATH.to_owned(), Some(json!({"direct": true})));
+        insist(&lines[0], request).await?;
         Ok(Self {
             lines,
             events: AtomicU64::new(0),

@@ -41,7 +41,7 @@ fn options(binary: &Path, links: LinkProfile) -> WorldOptions {
 
 /// Creates channels and posts one message to each, so that each has a leader.
 async fn channels(world: &World, count: usize) -> Result<Vec<ChannelRef>, Failure> {
-    let apis = [world.cluster().api(1)];
+    let apis = [world.cluster().api(1).retrying()];
     let channels = apis[0].new_channels("links", count).await?;
     for channel in &channels {
         post_until_acknowledged(&apis, channel, "bench", "first", "first", SOON).await?;
