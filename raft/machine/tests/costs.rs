@@ -29,12 +29,16 @@ const EXPECTED: Allocations = Allocations {
     apply: 1_600,
 };
 
+/// The rows that a batch of plain posts reads and writes. No post has a row of its own.
+const READS_PER_BATCH: u64 = 0;
+const WRITES_PER_BATCH: usize = 3;
+
 /// The memory that applying a post allocates. Most of it is the decoded command, which is as large as the largest
 /// operation. So a plain post pays for a new operation that is larger still, unless that boxes its fields.
 const APPLY_BYTES_PER_POST_MAX: u64 = 470;
 
 #[test]
-fn allocations_of_6400_messages_in_batches_of_64() {
+fn costs_of_6400_messages_in_batches_of_64() {
     let mut channel = Channel::new();
     let mut counted = Allocations {
         encode: 0,
@@ -51,8 +55,10 @@ fn allocations_of_6400_messages_in_batches_of_64() {
         let apply = measure(|| applied = Some(channel.apply(&payload)));
         let (applied, writes) = applied.unwrap();
         assert_eq!(applied.responses.len() as u64, POSTS);
+        let rows = (channel.rows.reads.take(), writes.len());
         channel.keep(&applied, writes);
         if batch >= BATCHES {
+            assert_eq!(rows, (READS_PER_BATCH, WRITES_PER_BATCH), "batch {batch}");
             counted.encode += encode.count_total;
             counted.apply += apply.count_total;
             apply_bytes += apply.bytes_total;
