@@ -21,6 +21,7 @@ answers="$CARGO_TARGET_DIR/answers"
 PATH="$ACCORD_CACHE/tools/cargo-nextest/bin:$PATH:$ACCORD_CACHE/tools/nginx/usr/sbin:$ACCORD_CACHE/tools/seaweedfs/bin"
 # Tests of real clusters mostly wait, so more of them run than there are cores.
 export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) + 2))}"
+export RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-wrapper.sh"
 # Make's job limit must not apply to cargo.
 unset MAKEFLAGS
 
@@ -43,8 +44,9 @@ command_of() {
     case "$1" in
     build) "${run[@]}" cargo test "${BUILD[@]}" --no-run ;;
     rust) ACCORD_ANSWERS="$answers" "${run[@]}" cargo nextest run "${BUILD[@]}" "${@:2}" ;;
-    # A process runs one simulation at a time, and nextest gives each test its own.
+    # A process runs one simulation at a time, and nextest gives each test its own. The build is that of `make sim`.
     sim)
+        unset RUSTC_WORKSPACE_WRAPPER
         RUSTFLAGS="${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$CARGO_TARGET_DIR/sim" "${run[@]}" \
             cargo nextest run --profile sim --test-threads "$(nproc)" ${CI:+--locked} \
             --package accord-raft --features sim --test sim "${@:2}"
