@@ -2,8 +2,10 @@
 
 import json
 import re
+from functools import cache
 from pathlib import Path
 
+import jsonschema_rs
 from jsonschema import Draft202012Validator, FormatChecker
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -58,8 +60,17 @@ def closed_inside(schema):
 COMPONENTS = {"schemas": {name: closed_inside(schema) for name, schema in SCHEMAS.items()}}
 
 
+@cache
+def compiled(schema_json):
+    root = {**closed(json.loads(schema_json)), "components": COMPONENTS}
+    return jsonschema_rs.Draft202012Validator(root, validate_formats=True)
+
+
 def misfits(value, schema):
     """What is wrong with the value, as sentences."""
+    # The compiled validator is far faster, but knows more formats. The other one judges what it rejects.
+    if compiled(json.dumps(schema)).is_valid(value):
+        return []
     root = {**closed(schema), "components": COMPONENTS}
     errors = Draft202012Validator(root, format_checker=FormatChecker()).iter_errors(value)
     return [f"{error.json_path}: {error.message:.300}" for error in errors]
