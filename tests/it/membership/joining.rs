@@ -179,22 +179,29 @@ fn a_node_announces_new_addresses() {
     run(180, async {
         let cluster = bootstrap(machines(3, 3, 200), 3).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
-        cluster.stop(3, SOON).await.unwrap();
-        let [api, peer] =
-            [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port().unwrap())));
-        list_only(&cluster, 3, &[1, 3]);
-        edit_file(&cluster, 3, |text| {
-            text.replace(&cluster.api_addr(3).to_string(), &api.to_string())
-                .replace(&cluster.peer_addr(3).to_string(), &peer.to_string())
-        });
-        cluster.start_node(3).unwrap();
-        let expected = json!([api.to_string(), peer.to_string(), true]);
-        let announced = wait_until("the new addresses", SOON, || async {
-            let node: Value = overview(&cluster.api(2)).await["nodes"][2].take();
-            let is_known = json!([node["api"], node["peer"], node["up"]]) == expected;
-            is_known.then_some(()).ok_or(node.to_string())
-        });
-        announced.await.unwrap();
+        let mut old = [cluster.api_addr(3), cluster.peer_addr(3)];
+        // A file may omit nodes only once its node has stored the roster. A new cluster can be ready before that,
+        // but a node that has announced addresses has it.
+        for listed in [&[1, 2, 3][..], &[1, 3]] {
+            cluster.stop(3, SOON).await.unwrap();
+            let new = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port().unwrap())));
+            let [api, peer] = new.map(|it| it.to_string());
+            list_only(&cluster, 3, listed);
+            edit_file(&cluster, 3, |text| {
+                text.replace(&old[0].to_string(), &api)
+                    .replace(&old[1].to_string(), &peer)
+            });
+            cluster.start_node(3).unwrap();
+            let expected = json!([api, peer, true]);
+            let announced = wait_until("the new addresses", SOON, || async {
+                let node: Value = overview(&cluster.api(2)).await["nodes"][2].take();
+                let is_known = json!([node["api"], node["peer"], node["up"]]) == expected;
+                is_known.then_some(()).ok_or(node.to_string())
+            });
+            announced.await.unwrap();
+            old = new;
+        }
+        let [api, _] = old;
 
         // Node 2 restarts with the old addresses in its file, and needs node 3 for a majority.
         cluster.kill(1).unwrap();
