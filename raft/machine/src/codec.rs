@@ -31,6 +31,9 @@ const RECORD_CAPACITY_BYTES: usize = 64;
 /// The tag that follows the two of an `Option`.
 const ADDED_TAG: u8 = 2;
 
+/// The first byte of a varint that continues with a `u16`. Smaller bytes are the value itself.
+const VARINT_U16: u8 = 251;
+
 /// The error for bytes that are not a valid encoding of the expected type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("invalid encoding")]
@@ -60,6 +63,17 @@ pub(super) fn decode_first<'a, T: bincode::BorrowDecode<'a, ()>>(
     bytes: &'a [u8],
 ) -> Result<(T, usize), DecodeError> {
     bincode::borrow_decode_from_slice(bytes, CONFIG).map_err(|_| DecodeError)
+}
+
+/// Splits off an encoded string, faster than [`decode_first`]. Returns `None` if it is invalid or has 64 KiB or more.
+pub(super) fn split_str(bytes: &[u8]) -> Option<(&str, &[u8])> {
+    let (len, rest) = match bytes {
+        [len @ ..VARINT_U16, rest @ ..] => (u16::from(*len), rest),
+        [VARINT_U16, low, high, rest @ ..] => (u16::from_le_bytes([*low, *high]), rest),
+        _ => return None,
+    };
+    let (text, rest) = rest.split_at_checked(len.into())?;
+    Some((simdutf8::basic::from_utf8(text).ok()?, rest))
 }
 
 /// Encodes `added` and then `first`, in a type whose released form starts with the optional field `first`. Without

@@ -282,12 +282,25 @@ impl<'a> PartRef<'a> {
     /// malformed part is discarded as a whole.
     #[must_use]
     pub fn commands<C: bincode::BorrowDecode<'a, ()>>(&self) -> Option<Vec<C>> {
+        self.commands_with(|_| None)
+    }
+
+    /// Like [`PartRef::commands`], but first offers each command to `split`, a faster decoder of some of them.
+    pub(crate) fn commands_with<C: bincode::BorrowDecode<'a, ()>>(
+        &self,
+        split: impl Fn(&'a [u8]) -> Option<(C, &'a [u8])>,
+    ) -> Option<Vec<C>> {
         let header = self.header?;
         let mut rest = self.commands;
         // A valid command takes at least one byte, so a false count cannot inflate this allocation beyond a
         // constant multiple of the input.
         let mut commands = Vec::with_capacity(usize::from(header.count).min(rest.len()));
         for _ in 0..header.count {
+            if let Some((command, after)) = split(rest) {
+                commands.push(command);
+                rest = after;
+                continue;
+            }
             let (command, used) = codec::decode_first(rest).ok()?;
             commands.push(command);
             rest = rest.get(used..)?;

@@ -41,9 +41,14 @@ const SESSION_VERSION: u8 = 2;
 const SESSION_WITH_RESULTS_VERSION: u8 = 3;
 
 /// A command of a group's state machine.
-pub(crate) trait SessionCommand {
+pub(crate) trait SessionCommand<'a>: BorrowDecode<'a, ()> {
     /// The first byte of the keys of the rows that hold results.
     const RESULTS_TAG: u8;
+
+    /// Splits off a command that has a faster decoder than bincode's. Returns `None` for all other bytes.
+    fn split_common(_bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        None
+    }
 
     /// Rebuilds this command's response from its stored form. Returns `None` if the two do not match.
     fn restore_response(&self, stored: StoredResult) -> Option<Response>;
@@ -113,7 +118,9 @@ enum Sequencing {
 }
 
 /// Deletes the sessions of a restored group. The new cluster's nodes have not sent those commands.
-pub(super) fn delete_all<C: SessionCommand>(rows: &mut Overlay<'_>) -> Result<(), MachineError> {
+pub(super) fn delete_all<'a, C: SessionCommand<'a>>(
+    rows: &mut Overlay<'_>,
+) -> Result<(), MachineError> {
     let rows_max = NODES_MAX * usize::from(KEPT_PARTS_MAX);
     for tag in [SESSION_TAG, C::RESULTS_TAG] {
         let (from, to) = ([tag], [tag + 1]);
@@ -152,7 +159,7 @@ impl Sessions {
 
     /// Processes the parts of a batch in order. Calls `act` with the slot of each command that is next in its
     /// session, and responds to the other commands itself.
-    pub(super) fn apply_batch<'a, C: BorrowDecode<'a, ()> + SessionCommand>(
+    pub(super) fn apply_batch<'a, C: SessionCommand<'a>>(
         &mut self,
         overlay: &mut Overlay<'_>,
         batch: &Batch<'a>,
@@ -180,7 +187,8 @@ impl Sessions {
                     let session = self.0.get_mut(&node).expect("a due part has a session");
                     let (results, keys) = (&mut session.results, row_keys::<C>(node));
                     let (is_new, has_results) = (repeated < part.slots(), header.kept_parts > 0);
-                    let commands = (is_new || has_results).then(|| part.commands::<C>());
+                    let commands =
+                        (is_new || has_results).then(|| part.commands_with(C::split_common));
                     let commands = commands.flatten().unwrap_or_default();
                     if repeated > 0 && has_results {
                         let stored = results.of_part(overlay, keys, header.first)?;
@@ -263,13 +271,13 @@ impl Sessions {
     }
 }
 
-fn restore<C: SessionCommand>((command, stored): (&C, StoredResult)) -> Response {
+fn restore<'a, C: SessionCommand<'a>>((command, stored): (&C, StoredResult)) -> Response {
     command
         .restore_response(stored)
         .unwrap_or(Response::Repeated)
 }
 
-fn row_keys<C: SessionCommand>(node: u64) -> RowKeys {
+fn row_keys<'a, C: SessionCommand<'a>>(node: u64) -> RowKeys {
     let tag = C::RESULTS_TAG;
     RowKeys { tag, node }
 }
@@ -293,7 +301,7 @@ mod tests {
     use crate::testing::Rows;
     use crate::{SessionId, encode_part};
 
-    impl SessionCommand for u64 {
+    impl SessionCommand<'_> for u64 {
         const RESULTS_TAG: u8 = 0x70;
 
         fn restore_response(&self, _: StoredResult) -> Option<Response> {

@@ -36,7 +36,7 @@ impl Text {
     pub fn as_str(&self) -> &str {
         // The workspace forbids `unsafe`, so each call validates again. That takes a few nanoseconds per
         // message.
-        std::str::from_utf8(&self.0).expect("validated on creation")
+        simdutf8::basic::from_utf8(&self.0).expect("validated on creation")
     }
 
     /// Returns the shared bytes, which can be written out without a copy.

@@ -293,7 +293,7 @@ pub(super) fn visit_commands(
         if !slots.clone().any(&is_wanted) {
             continue;
         }
-        for (slot, command) in slots.zip(part.commands::<Command<'_>>()?) {
+        for (slot, command) in slots.zip(part.commands_with(super::split_post::split_post)?) {
             if is_wanted(slot) {
                 visit(slot, command)?;
             }

@@ -42,6 +42,7 @@ mod replay;
 mod restore;
 mod rewrites;
 mod search;
+mod split_post;
 mod stored_results;
 mod tally;
 #[cfg(test)]

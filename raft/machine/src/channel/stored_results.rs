@@ -7,8 +7,13 @@ use super::{Command, Head, Post, Posted, keys};
 use crate::Response;
 use crate::session::{SessionCommand, StoredResult};
 
-impl SessionCommand for Command<'_> {
+impl<'a> SessionCommand<'a> for Command<'a> {
     const RESULTS_TAG: u8 = keys::PART_RESULTS_TAG;
+
+    #[inline]
+    fn split_common(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        super::split_post::split_post(bytes)
+    }
 
     fn restore_response(&self, stored: StoredResult) -> Option<Response> {
         match stored {

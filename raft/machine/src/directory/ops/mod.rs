@@ -139,7 +139,7 @@ impl Command<'_> {
     }
 }
 
-impl SessionCommand for Command<'_> {
+impl<'a> SessionCommand<'a> for Command<'a> {
     const RESULTS_TAG: u8 = keys::PART_RESULTS_TAG;
 
     fn restore_response(&self, stored: StoredResult) -> Option<Response> {
