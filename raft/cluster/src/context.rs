@@ -1,6 +1,8 @@
 //! The state that all components of a node share: options, store, transport, clocks and shutdown signals.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use accord_consensus::UnopenedRows;
@@ -35,7 +37,8 @@ pub(crate) struct Context {
     pub(crate) half_linked: HalfLinked,
     pub(crate) vitals: ReportTable,
     pub(crate) stopping: watch::Sender<bool>,
-    pub(crate) draining: watch::Sender<bool>,
+    /// Also set when the node stops. Every write reads it, so it has no lock.
+    draining: AtomicBool,
     pub(crate) roster: LocalRoster,
     started: Instant,
     /// The schedule that aligns periodic work.
@@ -59,7 +62,7 @@ impl Context {
             half_linked: HalfLinked::default(),
             vitals: ReportTable::default(),
             stopping: watch::Sender::new(false),
-            draining: watch::Sender::new(false),
+            draining: AtomicBool::new(false),
             roster,
             started: Instant::now(),
             beat: Beat::process_wide().unwrap_or_else(|| Beat::new(Instant::now())),
@@ -87,6 +90,12 @@ impl Context {
         self.roster
             .view()
             .nodes(|state| state != NodeState::Joining)
+    }
+
+    /// Whether the cluster has more nodes than a channel has replicas.
+    pub(crate) fn has_nodes_without_replicas(&self) -> bool {
+        let view = self.roster.view();
+        view.nodes.len() > view.replication as usize
     }
 
     /// Returns the number of replicas that each channel should have.
@@ -152,7 +161,16 @@ impl Context {
 
     /// Whether this node has stopped accepting new work.
     pub(crate) fn is_draining(&self) -> bool {
-        self.is_stopping() || *self.draining.borrow()
+        self.draining.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_draining(&self) {
+        self.draining.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn set_stopping(&self) {
+        self.set_draining();
+        self.stopping.send_replace(true);
     }
 
     /// Returns the milliseconds since the node started, by the monotonic clock.

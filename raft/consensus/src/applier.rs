@@ -78,7 +78,10 @@ struct WantedSnapshot {
 
 impl Published {
     pub fn progress(&self) -> watch::Receiver<Progress> {
-        self.progress.subscribe()
+        let receiver = self.progress.subscribe();
+        // Wait for a concurrent `publish`, which may not have seen this receiver and then notifies nobody.
+        drop(receiver.borrow());
+        receiver
     }
 
     /// Whether a read waits for the progress.
@@ -147,7 +150,8 @@ impl Published {
             if rises {
                 *current = progress;
             }
-            rises
+            // A notification takes several locks, even without a receiver.
+            rises && self.is_awaited()
         });
     }
 }

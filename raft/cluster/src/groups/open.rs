@@ -101,7 +101,7 @@ impl Groups {
         }
         // Create the tap first: the replica applies entries before other tasks can see it, and those must be
         // delivered too.
-        let tap = Arc::new(DeliveryBuffer::new(
+        let tap = DeliveryBuffer::new(
             Arc::clone(&ctx.delivery),
             id,
             self.feeds.heads.publisher(id),
@@ -109,7 +109,8 @@ impl Groups {
             Arc::clone(&ctx.clocks),
             ctx.store.recent(),
             self.backlog.opening(id),
-        ));
+        );
+        let tap = Arc::new(tap.expecting_feeds(ctx.has_nodes_without_replicas()));
         let opening = Opening {
             may_campaign: !recovering
                 && admission_index.is_none_or(|index| has_reached(&stored, index)),

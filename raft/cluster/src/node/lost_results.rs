@@ -42,11 +42,11 @@ pub(super) struct Recovery {
 type Recovered = Option<EncodedResult>;
 
 impl Recovery {
-    pub(super) fn new(node: &Node, group: &GroupHandle) -> Recovery {
+    pub(super) fn new(node: &Node, group: &GroupHandle, head_before: u64) -> Recovery {
         Recovery {
             node: node.clone(),
             channel: group.record().cloned(),
-            head_before: group.open_replica().map_or(0, |replica| replica.tap.head()),
+            head_before,
         }
     }
 

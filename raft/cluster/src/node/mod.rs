@@ -161,7 +161,7 @@ impl Node {
     /// Rejects new writes and transfers leadership of this node's groups, for at most 0.8 seconds. Writes in
     /// flight complete.
     pub async fn drain(&self) {
-        self.ctx().draining.send_replace(true);
+        self.ctx().set_draining();
         // If all nodes stop at once, no node takes over, so the number of rounds is bounded.
         for _ in 0..HANDOVER_TRIES {
             let mut left = 0;
@@ -180,7 +180,7 @@ impl Node {
 
     /// Stops the groups, then the transport, then the store.
     pub async fn stop(&self) {
-        self.ctx().stopping.send_replace(true);
+        self.ctx().set_stopping();
         let (groups, closing) = self.groups().take_all();
         // A group that was requested again while closing has a new registry entry, which tracks the old
         // close.

@@ -94,10 +94,13 @@ impl Node {
         operation: &O,
         overload: Overload,
     ) -> Pending<O::Output, O::Rejection> {
-        let (recovery, mut charge) = (Recovery::new(self, group), None);
-        let queued = self.enqueue(group, operation, overload, &mut charge);
+        let (head, mut charge) = (group.open_head(), None);
+        let queued = self.enqueue(group, head.is_some(), operation, overload, &mut charge);
         let submission = match (queued, group.record()) {
-            (Ok(outcome), _) => Submission::Waiting(outcome, Some(recovery)),
+            (Ok(outcome), _) => {
+                let recovery = Recovery::new(self, group, head.unwrap_or(0));
+                Submission::Waiting(outcome, Some(recovery))
+            }
             (Err(WriteError::Quota(full @ QuotaExceeded::StoredBytes(_))), Some(channel)) => {
                 let (node, channel) = (self.clone(), Arc::clone(channel));
                 let replacements = self.services().usage.replacements(&channel.server);
@@ -118,6 +121,7 @@ impl Node {
     fn enqueue<O: Operation>(
         &self,
         group: &GroupHandle,
+        is_open: bool,
         operation: &O,
         overload: Overload,
         charge: &mut Option<Box<Charge>>,
@@ -128,14 +132,16 @@ impl Node {
         }
         let command = operation.to_command();
         group.admit_command(&command)?;
-        if overload == Overload::Refuse && self.groups().is_opening_overloaded(group) {
+        if !is_open && overload == Overload::Refuse && self.groups().is_opening_overloaded(group) {
             return Err(WriteError::Busy);
         }
         if let Some(channel) = group.record() {
             let admitted = self.services().usage.admit(&channel.server, &command);
             *charge = admitted.map_err(WriteError::Quota)?;
         }
-        group.wake();
+        if !is_open {
+            group.wake();
+        }
         let outcome = match overload {
             Overload::Refuse => group.lane().post(command),
             Overload::Wait => group.lane().submit(command),

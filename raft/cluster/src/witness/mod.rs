@@ -783,7 +783,7 @@ impl Witness {
             // Peers will still reject this disk at the next start.
             tracing::error!(%error, "failed to mark the data directory as out of date");
         }
-        self.ctx.stopping.send_replace(true);
+        self.ctx.set_stopping();
         tokio::spawn(exit_after_delay());
         Err(why)
     }

@@ -52,6 +52,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Group;
@@ -324,6 +325,7 @@ pub(crate) fn start(group: &GroupHandle, lane_resources: &LaneResources) -> Lane
         gathering: GroupCommit::default(),
         replica: None,
         leader_changes: None,
+        unwatched: None,
         hint: None,
         turn: 0,
         store: ctx.store.clone(),
@@ -358,7 +360,10 @@ struct Lane {
     /// Decides when the next entry is proposed.
     gathering: GroupCommit,
     replica: Option<Arc<Replica>>,
+    /// Reports the replica's leadership.
     leader_changes: Option<LeaderChanges>,
+    /// The changes of a new replica, until the loop waits for them.
+    unwatched: Option<LeaderChanges>,
     /// The leader named in the last redirect. Cleared when a request fails.
     hint: Option<NodeId>,
     /// The round-robin position among the replicas, used while the leader is unknown.
@@ -377,27 +382,40 @@ struct Lane {
 }
 
 impl Lane {
-    async fn run(mut self, mut stopping: tokio::sync::watch::Receiver<bool>) {
+    async fn run(mut self, stopping: watch::Receiver<bool>) {
         let mut drained = Vec::new();
-        // Pinned outside the loop, so that the waker is registered only once.
-        let mut stopping = pin!(stopping.wait_for(|stopping| *stopping).map(drop));
+        // These waits outlive an iteration, so that each entry need not register them again. The set has one future,
+        // and polls it only after it has been woken.
+        let mut interruptions = FuturesUnordered::new();
+        interruptions.push(next_interruption(stopping.clone(), None));
+        let mut timer = pin!(tokio::time::sleep_until(Instant::now()));
         loop {
+            if let Some(changes) = self.unwatched.take() {
+                interruptions.clear();
+                interruptions.push(next_interruption(stopping.clone(), Some(changes)));
+            }
             let wake_at = self.wake_at();
+            if let Some(at) = wake_at.filter(|at| *at != timer.deadline()) {
+                timer.as_mut().reset(at);
+            }
             // Poll new messages last. Otherwise a steady stream of them would starve the other branches.
             tokio::select! {
                 biased;
-                () = &mut stopping => break,
+                Some(interruption) = interruptions.next() => match interruption {
+                    Interruption::Stopping => break,
+                    Interruption::Leadership(changes) => {
+                        if changes.is_none() {
+                            self.leader_changes = None;
+                        }
+                        interruptions.push(next_interruption(stopping.clone(), changes));
+                    }
+                },
                 Some((ticket, permit, answer)) = self.calls.next(), if !self.calls.is_empty() => {
                     self.answered(ticket, permit, answer);
                 }
-                () = sleep_until(wake_at) => self.wake(Instant::now()),
+                () = &mut timer, if wake_at.is_some() => self.wake(Instant::now()),
                 () = self.admission.granted() => {}
                 () = self.store.ready(), if self.is_throttled => self.is_throttled = false,
-                alive = changed(&mut self.leader_changes) => {
-                    if !alive {
-                        self.leader_changes = None;
-                    }
-                }
                 count = self.messages.recv_many(&mut drained, DRAIN_MAX) => {
                     if count == 0 {
                         break;
@@ -484,10 +502,8 @@ impl Lane {
             .is_none_or(|replica| replica.is_released())
         {
             self.replica = group.open_replica();
-            self.leader_changes = self
-                .replica
-                .as_ref()
-                .map(|replica| replica.consensus.leader_changes());
+            let changes = || Some(self.replica.as_ref()?.consensus.leader_changes());
+            (self.leader_changes, self.unwatched) = (changes(), changes());
         }
         let this_node = group.ctx.node();
         let destination = self.destination(group);
@@ -899,16 +915,26 @@ impl Future for ForwardRequest {
     }
 }
 
-async fn changed(changes: &mut Option<LeaderChanges>) -> bool {
-    match changes {
-        Some(changes) => changes.changed().await,
-        None => std::future::pending().await,
-    }
+/// A rare event that concerns a lane.
+enum Interruption {
+    Stopping,
+    /// The leadership may have changed. `None` once the replica has stopped for good.
+    Leadership(Option<LeaderChanges>),
 }
 
-async fn sleep_until(at: Option<Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at).await,
-        None => std::future::pending().await,
+async fn next_interruption(
+    mut stopping: watch::Receiver<bool>,
+    changes: Option<LeaderChanges>,
+) -> Interruption {
+    let changed = async {
+        match changes {
+            Some(mut changes) => changes.changed().await.then_some(changes),
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = stopping.wait_for(|stopping| *stopping).map(drop) => Interruption::Stopping,
+        changes = changed => Interruption::Leadership(changes),
     }
 }

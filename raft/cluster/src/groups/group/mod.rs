@@ -320,6 +320,13 @@ impl Group {
         self.replica_slot().filter(|_| !self.is_deleted())
     }
 
+    /// Returns the head of [`Group::open_replica`], without the cost of a reference to it.
+    pub(crate) fn open_head(&self) -> Option<u64> {
+        let slot = self.replica.read().unwrap_or_else(PoisonError::into_inner);
+        let replica = slot.as_ref().filter(|_| !self.is_deleted());
+        replica.map(|replica| replica.tap.head())
+    }
+
     fn replica_slot(&self) -> Option<Arc<Replica>> {
         let slot = self.replica.read();
         slot.unwrap_or_else(PoisonError::into_inner).clone()

@@ -53,9 +53,22 @@ impl Drop for DeliveryBuffer {
 struct Recent {
     batches: VecDeque<Arc<Committed>>,
     kept: MemoryReservation,
+    /// Whether batches are cached before a feed has asked for one.
+    expects_feeds: bool,
 }
 
 impl Recent {
+    /// Caches a batch if a feed may need it. A batch that is freed at once costs less, because it is still in the
+    /// processor's cache. The first poll of an unexpected feed reads the store.
+    fn offer(&mut self, batch: &Arc<Committed>, has_feeds: bool) {
+        match has_feeds || self.expects_feeds {
+            true => self.push(Arc::clone(batch)),
+            // The cached batches must have no gap.
+            false if !self.batches.is_empty() => self.clear(),
+            false => {}
+        }
+    }
+
     fn push(&mut self, batch: Arc<Committed>) {
         self.kept.add(bytes_of(&batch));
         self.batches.push_back(batch);
@@ -110,10 +123,22 @@ impl DeliveryBuffer {
             recent: Mutex::new(Recent {
                 batches: VecDeque::new(),
                 kept: MemoryReservation::of(recent),
+                expects_feeds: false,
             }),
             heads,
             backlog,
         }
+    }
+
+    /// Makes the tap cache batches even while it has no feed, so that a feed can move here from another replica.
+    pub(crate) fn expecting_feeds(self, expects_feeds: bool) -> Self {
+        lock(&self.recent).expects_feeds = expects_feeds;
+        self
+    }
+
+    /// A feed also counts between two of its polls.
+    fn has_feeds(&self) -> bool {
+        Arc::strong_count(&self.heads) > 1
     }
 
     /// Returns the newest `seq` committed on this node. Its row may not be written yet.
@@ -151,13 +176,14 @@ impl DeliveryBuffer {
 
 impl Commits for DeliveryBuffer {
     fn committed(&self, batch: &Arc<Committed>) {
-        {
-            let mut recent = lock(&self.recent);
-            recent.push(Arc::clone(batch));
-        }
+        lock(&self.recent).offer(batch, self.has_feeds());
         self.delivery.committed(self.group, batch);
         // Publish the head last, so that a reader that sees it also finds the batch.
-        self.heads.send_replace(batch.through);
+        self.heads.send_if_modified(|head| {
+            *head = batch.through;
+            // A notification takes several locks. A later receiver reads this value before it waits.
+            self.heads.receiver_count() > 0
+        });
         self.backlog.committed();
     }
 
@@ -185,9 +211,7 @@ impl Commits for DeliveryBuffer {
     }
 
     fn has_listeners(&self) -> bool {
-        // A feed counts as a listener between two of its polls as well.
-        let has_feeds = Arc::strong_count(&self.heads) > 1;
-        has_feeds || self.delivery.follows(self.group)
+        self.has_feeds() || self.delivery.follows(self.group)
     }
 }
 
@@ -210,6 +234,22 @@ mod tests {
             details: None,
         };
         Arc::new(Committed::of_messages(Pos::of(seq - 1), vec![message]))
+    }
+
+    #[test]
+    fn nothing_is_kept_where_no_feed_is_present_or_expected() {
+        let mut recent = Recent::default();
+        let mut kept_after = |seq, has_feeds, expects_feeds| {
+            recent.expects_feeds = expects_feeds;
+            recent.offer(&batch(seq, 10), has_feeds);
+            let seqs = recent.batches.iter().map(|it| it.through.seq);
+            seqs.collect::<Vec<_>>()
+        };
+        assert!(kept_after(1, false, false).is_empty());
+        assert_eq!(kept_after(2, true, false), [2]);
+        assert!(kept_after(3, false, false).is_empty());
+        assert_eq!(kept_after(4, true, false), [4]);
+        assert_eq!(kept_after(5, false, true), [4, 5]);
     }
 
     #[test]
