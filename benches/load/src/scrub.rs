@@ -260,7 +260,7 @@ async fn idle(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
 /// Requests a scrub, and returns the cluster's view once all damage is repaired.
 async fn scrub(cluster: &Cluster) -> Result<Value, Failure> {
     let api = cluster.api(1);
-    api.retrying().request_scrub().await?;
+    api.request_scrub().await?;
     wait_for_view(&api, "the scrub", |view| {
         view["scrubs_pending"] == 0 && view["replicas_damaged"] == 0
     })

@@ -48,7 +48,7 @@ pub async fn run(settings: &Settings, say: Say<'_>) -> Result<(), Failure> {
     report(&before, "at rest, without a subscription", &cluster, say).await?;
 
     let before = Usage::of(&cluster).await?;
-    succeeded(api.retrying().send("PUT", PATH, &[], "").await?)?;
+    succeeded(api.send("PUT", PATH, &[], "").await?)?;
     await_no_lag(&api).await?;
     report(&before, "creating the subscription", &cluster, say).await?;
 

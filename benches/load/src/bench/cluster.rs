@@ -26,6 +26,7 @@ use super::product::Product;
 use super::progress::note;
 use super::workload::Crew;
 use crate::http::Client;
+use crate::http::Failure;
 use crate::http::REQUEST_TIMEOUT;
 use crate::tls::Trust;
 
@@ -179,8 +180,17 @@ impl Cluster {
             why,
         };
         let client = self.client(0);
-        let answer = client.post(path, r#"{"name":"bench"}"#, None, REQUEST_TIMEOUT);
-        let body = answer.await.map_err(|error| fail(error.to_string()))?;
+        let end = Instant::now() + READY_MAX;
+        let body = loop {
+            let answer = client.post(path, r#"{"name":"bench"}"#, None, REQUEST_TIMEOUT);
+            match answer.await {
+                // The directory may be electing a leader.
+                Err(Failure::Refused { status: 503, .. }) if Instant::now() < end => {
+                    look_again().await;
+                }
+                answer => break answer.map_err(|error| fail(error.to_string()))?,
+            }
+        };
         serde_json::from_slice(&body).map_err(|error| fail(error.to_string()))
     }
 
