@@ -60,10 +60,13 @@ def closed_inside(schema):
 COMPONENTS = {"schemas": {name: closed_inside(schema) for name, schema in SCHEMAS.items()}}
 
 
+def rooted(schema):
+    return {**closed(schema), "components": COMPONENTS}
+
+
 @cache
 def compiled(schema_json):
-    root = {**closed(json.loads(schema_json)), "components": COMPONENTS}
-    return jsonschema_rs.Draft202012Validator(root, validate_formats=True)
+    return jsonschema_rs.Draft202012Validator(rooted(json.loads(schema_json)), validate_formats=True)
 
 
 def misfits(value, schema):
@@ -71,8 +74,7 @@ def misfits(value, schema):
     # The compiled validator is far faster, but knows more formats. The other one judges what it rejects.
     if compiled(json.dumps(schema)).is_valid(value):
         return []
-    root = {**closed(schema), "components": COMPONENTS}
-    errors = Draft202012Validator(root, format_checker=FormatChecker()).iter_errors(value)
+    errors = Draft202012Validator(rooted(schema), format_checker=FormatChecker()).iter_errors(value)
     return [f"{error.json_path}: {error.message:.300}" for error in errors]
 
 

@@ -49,7 +49,28 @@ pub fn gaps(settings: &Settings, report: &Report, calls: Option<usize>) -> Vec<S
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::watch;
+
     use super::*;
+    use crate::client::access::Access;
+    use crate::history::{Recorder, RunClock};
+    use crate::workload::Phase;
+
+    #[test]
+    fn a_workload_without_its_setup_is_absent() {
+        let mut settings = Settings::with_companion(1, String::new());
+        settings.workloads = [Workload::Members, Workload::Quota].into();
+        let (recorder, (_, phase)) = (
+            Recorder::new(RunClock::start()),
+            watch::channel(Phase::Running),
+        );
+        let context = Context::new(recorder, Vec::new(), Access::default(), Vec::new(), phase);
+        assert_eq!(absent_workloads(&settings, &context, false).len(), 2);
+        assert_eq!(
+            absent_workloads(&settings, &context, true),
+            ["the quota workload did not run: it could not set a quota"]
+        );
+    }
 
     #[test]
     fn a_long_episode_needs_a_refused_former_member_and_a_command() {
