@@ -180,8 +180,7 @@ fn a_node_announces_new_addresses() {
         let cluster = bootstrap(machines(3, 3, 200), 3).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
         let mut old = [cluster.api_addr(3), cluster.peer_addr(3)];
-        // A file may omit nodes only once its node has stored the roster. A new cluster can be ready before that,
-        // but a node that has announced addresses has it.
+        // A new cluster can be ready before node 3 has stored the roster. Only then may its file omit nodes.
         for listed in [&[1, 2, 3][..], &[1, 3]] {
             cluster.stop(3, SOON).await.unwrap();
             let new = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port().unwrap())));
@@ -199,6 +198,15 @@ fn a_node_announces_new_addresses() {
                 is_known.then_some(()).ok_or(node.to_string())
             });
             announced.await.unwrap();
+            let moved = Api::new(Http::with_access(cluster.access()), 3, new[0]);
+            let caught_up = wait_until("the roster on node 3", SOON, || async {
+                let answer = moved
+                    .get("/api/servers")
+                    .await
+                    .map_err(|it| it.to_string())?;
+                (answer.status == 200).then_some(()).ok_or(answer.text())
+            });
+            caught_up.await.unwrap();
             old = new;
         }
         let [api, _] = old;

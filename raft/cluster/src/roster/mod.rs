@@ -117,6 +117,12 @@ impl LocalRoster {
         self.view.borrow().state(node)
     }
 
+    /// Whether the cluster has more nodes than a channel has replicas.
+    pub(crate) fn has_nodes_without_replicas(&self) -> bool {
+        let view = self.view.borrow();
+        view.nodes.len() > view.replication as usize
+    }
+
     /// Returns the roster to pass on to peers.
     pub(crate) fn roster(&self) -> Option<Arc<Roster>> {
         Some(self.view()).filter(|view| view.revision > 0)
@@ -156,6 +162,24 @@ impl LocalRoster {
         } else if roster.nodes.contains_key(&self.node) {
             self.view.send_replace(Arc::new(roster));
             self.update_links(&mut announced);
+        }
+    }
+
+    /// Like [`LocalRoster::adopt`], for the roster in a peer's introduction.
+    ///
+    /// Without a roster, a handshake names no address. If this node has moved, its peers would keep dialing the old
+    /// one, and it could never announce the new one. It therefore repeats its handshakes.
+    pub(crate) fn adopt_introduced(&self, roster: Roster) {
+        let address = |it: &Roster| Some(it.nodes.get(&self.node)?.peer.clone());
+        let has_moved = address(&roster).is_some_and(|it| Some(it) != address(&self.configured));
+        let named_no_address = !self.has_joined && self.roster().is_none();
+        self.adopt(roster);
+        if has_moved
+            && named_no_address
+            && self.roster().is_some()
+            && let Some(transport) = self.transport()
+        {
+            transport.reconnect();
         }
     }
 

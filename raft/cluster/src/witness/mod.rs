@@ -537,7 +537,7 @@ impl Witness {
         // The marks may concern nodes that only this roster lists.
         roster
             .into_iter()
-            .for_each(|roster| self.ctx.roster.adopt(roster));
+            .for_each(|roster| self.ctx.roster.adopt_introduced(roster));
         self.merge_marks(&received.seen)?;
         let Some(reached) = received.history.reached(received.records) else {
             return Err(Refusal::PeerAtFault(
