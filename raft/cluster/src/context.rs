@@ -92,12 +92,6 @@ impl Context {
             .nodes(|state| state != NodeState::Joining)
     }
 
-    /// Whether the cluster has more nodes than a channel has replicas.
-    pub(crate) fn has_nodes_without_replicas(&self) -> bool {
-        let view = self.roster.view();
-        view.nodes.len() > view.replication as usize
-    }
-
     /// Returns the number of replicas that each channel should have.
     pub(crate) fn replication(&self) -> usize {
         self.roster.view().replication as usize

@@ -101,16 +101,13 @@ impl Groups {
         }
         // Create the tap first: the replica applies entries before other tasks can see it, and those must be
         // delivered too.
-        let tap = DeliveryBuffer::new(
-            Arc::clone(&ctx.delivery),
+        let tap = Arc::new(DeliveryBuffer::new(
+            Arc::clone(ctx),
             id,
             self.feeds.heads.publisher(id),
             Arc::clone(&self.timers),
-            Arc::clone(&ctx.clocks),
-            ctx.store.recent(),
             self.backlog.opening(id),
-        );
-        let tap = Arc::new(tap.expecting_feeds(ctx.has_nodes_without_replicas()));
+        ));
         let opening = Opening {
             may_campaign: !recovering
                 && admission_index.is_none_or(|index| has_reached(&stored, index)),

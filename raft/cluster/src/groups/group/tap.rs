@@ -14,15 +14,13 @@ use accord_machine::channel::Change;
 use accord_machine::channel::ChangeKind;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
-use accord_storage::MemoryPool;
 use accord_storage::MemoryReservation;
 use tokio::sync::watch;
 
-use crate::api::Delivery;
+use crate::context::Context;
 use crate::groups::backlog::ReplicaReports;
 use crate::groups::timers::Timers;
 use crate::groups::timers::waits;
-use crate::health::clocks::Clocks;
 
 /// The maximum number of batches, and of their bytes, cached for feeds that lag slightly. A node-wide budget
 /// may evict batches sooner. Older messages are read from the store.
@@ -34,10 +32,9 @@ const COMMAND_BYTES: usize = 64;
 const STATE_WRITE_BYTES: usize = 128;
 
 pub(crate) struct DeliveryBuffer {
-    delivery: Arc<dyn Delivery>,
+    ctx: Arc<Context>,
     group: GroupId,
     timers: Arc<Timers>,
-    clocks: Arc<Clocks>,
     recent: Mutex<Recent>,
     heads: Arc<watch::Sender<Pos>>,
     pub(crate) backlog: ReplicaReports,
@@ -53,15 +50,13 @@ impl Drop for DeliveryBuffer {
 struct Recent {
     batches: VecDeque<Arc<Committed>>,
     kept: MemoryReservation,
-    /// Whether batches are cached before a feed has asked for one.
-    expects_feeds: bool,
 }
 
 impl Recent {
-    /// Caches a batch if a feed may need it. A batch that is freed at once costs less, because it is still in the
-    /// processor's cache. The first poll of an unexpected feed reads the store.
-    fn offer(&mut self, batch: &Arc<Committed>, has_feeds: bool) {
-        match has_feeds || self.expects_feeds {
+    /// Caches a batch only if a feed may need it. A batch that is freed at once costs less, because it is still in
+    /// the processor's cache. The first poll of an unexpected feed reads the store.
+    fn offer(&mut self, batch: &Arc<Committed>, may_be_needed: bool) {
+        match may_be_needed {
             true => self.push(Arc::clone(batch)),
             // The cached batches must have no gap.
             false if !self.batches.is_empty() => self.clear(),
@@ -107,33 +102,23 @@ fn bytes_of(batch: &Committed) -> usize {
 impl DeliveryBuffer {
     /// Creates a tap. `heads` outlives the replica while a feed is subscribed to it.
     pub(crate) fn new(
-        delivery: Arc<dyn Delivery>,
+        ctx: Arc<Context>,
         group: GroupId,
         heads: Arc<watch::Sender<Pos>>,
         timers: Arc<Timers>,
-        clocks: Arc<Clocks>,
-        recent: &Arc<MemoryPool>,
         backlog: ReplicaReports,
     ) -> Self {
         DeliveryBuffer {
-            delivery,
             group,
             timers,
-            clocks,
             recent: Mutex::new(Recent {
                 batches: VecDeque::new(),
-                kept: MemoryReservation::of(recent),
-                expects_feeds: false,
+                kept: MemoryReservation::of(ctx.store.recent()),
             }),
             heads,
             backlog,
+            ctx,
         }
-    }
-
-    /// Makes the tap cache batches even while it has no feed, so that a feed can move here from another replica.
-    pub(crate) fn expecting_feeds(self, expects_feeds: bool) -> Self {
-        lock(&self.recent).expects_feeds = expects_feeds;
-        self
     }
 
     /// A feed also counts between two of its polls.
@@ -176,8 +161,10 @@ impl DeliveryBuffer {
 
 impl Commits for DeliveryBuffer {
     fn committed(&self, batch: &Arc<Committed>) {
-        lock(&self.recent).offer(batch, self.has_feeds());
-        self.delivery.committed(self.group, batch);
+        // A feed can move here from another replica.
+        let may_be_needed = self.has_feeds() || self.ctx.roster.has_nodes_without_replicas();
+        lock(&self.recent).offer(batch, may_be_needed);
+        self.ctx.delivery.committed(self.group, batch);
         // Publish the head last, so that a reader that sees it also finds the batch.
         self.heads.send_if_modified(|head| {
             *head = batch.through;
@@ -188,17 +175,17 @@ impl Commits for DeliveryBuffer {
     }
 
     fn announce(&self) {
-        self.delivery.announce(self.group);
+        self.ctx.delivery.announce(self.group);
     }
 
     fn skipped(&self, head: Pos) {
         lock(&self.recent).clear();
-        self.delivery.skipped(self.group, head);
+        self.ctx.delivery.skipped(self.group, head);
         self.heads.send_replace(head);
     }
 
     fn agenda_summary(&self, agenda_summary: &AgendaSummary) {
-        let due_ms = waits::due(agenda_summary, self.clocks.now_ms());
+        let due_ms = waits::due(agenda_summary, self.ctx.clocks.now_ms());
         self.timers.set_due(self.group, due_ms);
     }
 
@@ -211,7 +198,7 @@ impl Commits for DeliveryBuffer {
     }
 
     fn has_listeners(&self) -> bool {
-        self.has_feeds() || self.delivery.follows(self.group)
+        self.has_feeds() || self.ctx.delivery.follows(self.group)
     }
 }
 
@@ -237,19 +224,18 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_where_no_feed_is_present_or_expected() {
+    fn a_batch_that_no_feed_needs_is_not_kept_and_leaves_no_gap() {
         let mut recent = Recent::default();
-        let mut kept_after = |seq, has_feeds, expects_feeds| {
-            recent.expects_feeds = expects_feeds;
-            recent.offer(&batch(seq, 10), has_feeds);
+        let mut kept_after = |seq, may_be_needed| {
+            recent.offer(&batch(seq, 10), may_be_needed);
             let seqs = recent.batches.iter().map(|it| it.through.seq);
             seqs.collect::<Vec<_>>()
         };
-        assert!(kept_after(1, false, false).is_empty());
-        assert_eq!(kept_after(2, true, false), [2]);
-        assert!(kept_after(3, false, false).is_empty());
-        assert_eq!(kept_after(4, true, false), [4]);
-        assert_eq!(kept_after(5, false, true), [4, 5]);
+        assert!(kept_after(1, false).is_empty());
+        assert_eq!(kept_after(2, true), [2]);
+        assert!(kept_after(3, false).is_empty());
+        assert_eq!(kept_after(4, true), [4]);
+        assert_eq!(kept_after(5, true), [4, 5]);
     }
 
     #[test]
