@@ -179,10 +179,15 @@ fn a_node_announces_new_addresses() {
     run(180, async {
         let cluster = bootstrap(machines(3, 3, 200), 3).await;
         let channel = cluster.api(1).new_channel().await.unwrap();
+        // A new cluster is ready before it has a roster, so node 3 often dies without one. Any change creates it.
+        cluster.kill(3).unwrap();
+        change(&cluster.api(1), "DELETE", "/nodes/9", Value::Null, 404).await;
         let mut old = [cluster.api_addr(3), cluster.peer_addr(3)];
-        // A new cluster can be ready before node 3 has stored the roster. Only then may its file omit nodes.
+        // A file may omit nodes only once its node has stored the roster.
         for listed in [&[1, 2, 3][..], &[1, 3]] {
-            cluster.stop(3, SOON).await.unwrap();
+            if listed.len() == 2 {
+                cluster.stop(3, SOON).await.unwrap();
+            }
             let new = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port().unwrap())));
             let [api, peer] = new.map(|it| it.to_string());
             list_only(&cluster, 3, listed);
