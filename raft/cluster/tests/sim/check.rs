@@ -14,6 +14,7 @@ use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
 use accord_raft::machine::channel::Command;
 use accord_raft::sim::Probe;
+use accord_storage::Entry;
 use accord_storage::GroupId;
 use accord_storage::LogId;
 use accord_storage::Vote;
@@ -63,8 +64,7 @@ struct Agenda {
 /// The committed log of one group, as the first replica to apply each entry had it.
 #[derive(Default)]
 struct Log {
-    /// Term and hash of the payload.
-    entries: Vec<(u64, u64)>,
+    entries: Vec<Entry>,
     /// Where each message was first proposed, by id.
     messages: BTreeMap<[u8; 16], u64>,
     leaders: BTreeMap<u64, NodeId>,
@@ -91,6 +91,8 @@ struct Replica {
     compared: u64,
     /// Entries of the common log that a loss of power would leave.
     durable: u64,
+    /// The length of the common log when the disk was last compared with it.
+    disk_compared_at: Option<usize>,
     vote: Option<Vote>,
     leads: Option<u64>,
     /// Whether the next start sets it aside, which may change its vote.
@@ -576,20 +578,20 @@ impl Checker {
                     return self.violation(format!("node {node} cannot read: {error}"));
                 }
             };
-            let found = (entry.log_id.term, hash(&entry.payload));
             self.replica(node, group).compared = index + 1;
             let log = self.logs.entry(group).or_default();
             let position = usize::try_from(index).unwrap_or(usize::MAX);
             match log.entries.get(position) {
-                Some(known) if *known == found => {}
+                Some(known) if *known == entry => {}
                 Some(known) => {
-                    let known = *known;
+                    let (found, known) = (fingerprint(&entry), fingerprint(known));
                     self.violation(format!(
                         "entry {index} of group {group}: node {node} has applied {found:x?}, another {known:x?}"
                     ));
                 }
                 None => {
-                    log.entries.push(found);
+                    let found = fingerprint(&entry);
+                    log.entries.push(entry.clone());
                     for id in messages_of(group, &entry.payload) {
                         log.messages.entry(id).or_insert(index);
                     }
@@ -644,14 +646,14 @@ impl Checker {
         let is_same = state.disk_version == version && !grows;
         state.disk_version = version;
         // An entry may be on the disk long before it is known to be committed.
-        let is_settled = |group: &u64, log: &Log| {
+        let is_compared = |group: &u64, log: &Log| {
             let replica = state.replicas.get(group);
-            replica.is_some_and(|replica| replica.durable == log.entries.len() as u64)
+            replica.is_some_and(|replica| replica.disk_compared_at == Some(log.entries.len()))
         };
         let groups: Vec<u64> = self
             .logs
             .iter()
-            .filter(|(group, log)| !is_same || !is_settled(group, log))
+            .filter(|(group, log)| !is_same || !is_compared(group, log))
             .map(|(group, _)| *group)
             .collect();
         for group in groups {
@@ -687,13 +689,15 @@ impl Checker {
                     .ok()
                     .and_then(|position| log.entries.get(position))
                     && let Some(held) = durable.entry(matched)
-                    && (held.log_id.term, hash(&held.payload)) == *wanted
+                    && held == *wanted
                     && matched < index(last)
                 {
                     matched += 1;
                 }
             }
+            let length = self.logs.get(&group).map(|log| log.entries.len());
             let replica = self.replica(node, group);
+            replica.disk_compared_at = length;
             replica.vote = durable.vote;
             replica.durable = matched;
         }
@@ -823,6 +827,11 @@ impl Checker {
         let state = self.nodes.entry(node).or_default();
         state.replicas.entry(group).or_default()
     }
+}
+
+/// The term of an entry and the hash of its payload, for traces and errors.
+fn fingerprint(entry: &Entry) -> (u64, u64) {
+    (entry.log_id.term, hash(&entry.payload))
 }
 
 /// The index behind a position; 0 for none.
