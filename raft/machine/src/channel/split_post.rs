@@ -1,4 +1,4 @@
-//! Decodes the most frequent command without bincode, because every replica decodes every post.
+//! Decodes a plain post without bincode, because every replica decodes every post.
 //!
 //! Invariant: whatever this module accepts, bincode decodes to the same command and length.
 
