@@ -11,19 +11,24 @@
 
 pub mod address;
 mod http2;
+mod pacing;
 mod slash;
 mod slots;
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use accord_raft::Share;
 use axum::Router;
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::UPGRADE;
 use hyper::server::conn::http1;
 use hyper::service::Service as _;
 use hyper::service::service_fn;
@@ -36,6 +41,7 @@ use tokio::net::TcpListener;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use self::pacing::Pacing;
 use self::slots::Occupant;
 use self::slots::Slots;
 use crate::access::rates::LimitKey;
@@ -72,13 +78,20 @@ const NOT_TLS: &[u8] =
 /// that.
 pub async fn serve(listeners: Vec<TcpListener>, app: Arc<App>, router: Router) {
     let slots = Slots::new(CONNECTIONS_MAX);
+    let pacing = Arc::new(Pacing::new(&app.pools.reads));
     let accepting = listeners
         .iter()
-        .map(|listener| accept(listener, &slots, &app, &router));
+        .map(|listener| accept(listener, &slots, &pacing, &app, &router));
     join_all(accepting).await;
 }
 
-async fn accept(listener: &TcpListener, slots: &Slots, app: &Arc<App>, router: &Router) {
+async fn accept(
+    listener: &TcpListener,
+    slots: &Slots,
+    pacing: &Arc<Pacing>,
+    app: &Arc<App>,
+    router: &Router,
+) {
     let mut phase = app.phase.clone();
     let mut stopping = pin!(phase.wait_for(|phase| *phase != Phase::Running));
     loop {
@@ -98,10 +111,10 @@ async fn accept(listener: &TcpListener, slots: &Slots, app: &Arc<App>, router: &
                     app.counters.http_rejected_address.one();
                     continue;
                 };
-                let (app, router) = (app.clone(), router.clone());
+                let (app, router, pacing) = (app.clone(), router.clone(), pacing.clone());
                 let (free, occupant) = (slots.free.clone(), slots.enter());
                 tokio::spawn(async move {
-                    if let Some(stream) = handshake(tcp, &app, &occupant, &free).await {
+                    if let Some(stream) = handshake(tcp, &app, &pacing, &occupant, &free).await {
                         let _open = app.open.enter();
                         match is_http2(&stream) {
                             // Boxed, so that an HTTP/1.1 connection does not pay for the larger state.
@@ -132,6 +145,7 @@ async fn accept(listener: &TcpListener, slots: &Slots, app: &Arc<App>, router: &
 async fn handshake(
     tcp: TcpStream,
     app: &App,
+    pacing: &Pacing,
     occupant: &Occupant,
     free: &Semaphore,
 ) -> Option<Stream> {
@@ -143,13 +157,11 @@ async fn handshake(
     };
     let address = tcp.peer_addr().ok()?.ip().to_canonical();
     let handshake = async {
-        // A turn paces nothing if it ends before the client's first message has arrived.
-        tcp.readable().await?;
         // The server is not known yet. Connected users count as one more, so that a crowd of newcomers does not delay
         // their requests.
         let server = app.access.has_stream_from(address).then_some(&[0; 16]);
         let share = Share::of_server(server).with_user(LimitKey::at(address));
-        drop(app.pools.reads.turn(share).await);
+        pacing.wait(&tcp, share).await?;
         match port.accept(tcp).await? {
             Stream::Plain(mut tcp) => {
                 tcp.write_all(NOT_TLS).await?;
@@ -171,7 +183,7 @@ async fn handshake(
     let error = tokio::select! {
         done = tokio::time::timeout(HANDSHAKE_MAX, handshake) => match done {
             Ok(Ok(stream)) => return Some(stream),
-            // Probably a load balancer's health check.
+            // A load balancer's health check, or a client that has given up.
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
             Ok(Err(error)) => error,
             Err(late) => late.into(),
@@ -193,11 +205,15 @@ async fn serve_http1(
     let client = Arc::clone(&occupant.client);
     let guarded: Accepted = StallGuard::new(stream, client.clone(), STALL_MAX);
     let router = TowerToHyperService::new(router);
+    // A graceful shutdown would add `Connection: close` to the 101 response, which clients reject.
+    let is_upgrading = &AtomicBool::new(false);
     let service = service_fn(|mut request: Request<Incoming>| {
         slash::trim_trailing_slashes(request.uri_mut());
         request.extensions_mut().insert(client.clone());
         request.extensions_mut().insert(remote);
-        router.call(request)
+        is_upgrading.store(request.headers().contains_key(UPGRADE), Relaxed);
+        let response = router.call(request);
+        response.inspect(move |_| is_upgrading.store(false, Relaxed))
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -211,7 +227,7 @@ async fn serve_http1(
     let served = tokio::select! {
         served = connection.as_mut() => served,
         // Let an in-flight response finish.
-        () = wait_to_close(app, occupant, || true) => {
+        () = wait_to_close(app, occupant, || !is_upgrading.load(Relaxed)) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }

@@ -1,5 +1,7 @@
 //! Connections of clients that are silent, or have said all that they have to say.
 
+use std::net::SocketAddr;
+
 use accord_jepsen::{ClusterOptions, raw, wait_until};
 use serde_json::json;
 
@@ -86,20 +88,58 @@ fn who_is_silent_is_refused_nothing_and_who_stops_in_the_middle_is() {
 
 #[test]
 fn idle_connections_keep_nobody_out() {
+    raise_file_limit();
+    run(120, async {
+        let cluster = own_cluster(1).await;
+        let address = cluster.api(1).address();
+        let _idle = idle_crowd(address).await;
+        let request = format!("GET /api HTTP/1.1\r\nHost: {address}\r\n\r\n");
+        let answer = raw::exchange(address, request.as_bytes()).await;
+        assert_eq!(answer.unwrap().status, 200);
+    });
+}
+
+#[test]
+fn a_slow_upgrade_is_not_closed_as_idle() {
+    raise_file_limit();
+    run(120, async {
+        let cluster = own_cluster(3).await;
+        let api = cluster.api(1);
+        let (address, channel) = (api.address(), api.new_channel().await.unwrap());
+        let target = format!("{}/connect?username=ann", channel.path());
+        let request = raw::upgrade_request(address, target.as_bytes(), "");
+        assert_eq!(raw::exchange(address, &request).await.unwrap().status, 101);
+        // The next upgrade waits for a leader, and then starts from the node's own copy.
+        cluster.kill(2).unwrap();
+        cluster.kill(3).unwrap();
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        socket.write_all(&request).await.unwrap();
+        let _idle = idle_crowd(address).await;
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            head.push(socket.read_u8().await.unwrap().into());
+        }
+        assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+        let options = head
+            .lines()
+            .filter_map(|it| it.strip_prefix("connection: "));
+        assert_eq!(options.collect::<Vec<_>>(), ["upgrade"]);
+    });
+}
+
+fn raise_file_limit() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).unwrap();
-    run(120, async {
-        let cluster = own_cluster(1).await;
-        let api = cluster.api(1);
-        let request = format!("GET /api HTTP/1.1\r\nHost: {}\r\n\r\n", api.address());
-        let mut idle = Vec::new();
-        for _ in 0..CROWD {
-            let mut stream = TcpStream::connect(api.address()).await.unwrap();
-            stream.write_all(request.as_bytes()).await.unwrap();
-            idle.push(stream);
-        }
-        let answer = raw::exchange(api.address(), request.as_bytes()).await;
-        assert_eq!(answer.unwrap().status, 200);
-    });
+}
+
+async fn idle_crowd(address: SocketAddr) -> Vec<TcpStream> {
+    let request = format!("GET /api HTTP/1.1\r\nHost: {address}\r\n\r\n");
+    let mut idle = Vec::new();
+    for _ in 0..CROWD {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        idle.push(stream);
+    }
+    idle
 }

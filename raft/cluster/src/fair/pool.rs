@@ -95,14 +95,7 @@ impl Pool {
     /// and so would never hold two units at once: each pass of the scheduler runs at most `capacity` such tasks.
     pub async fn turn(self: &Arc<Self>, share: Share) -> Permit {
         let turn = self.take(share, 1).await;
-        // Tokio moves the tasks of an overfull queue to its global queue, and serves that last. They go first here.
-        let runtime = tokio::runtime::Handle::current().metrics();
-        for _ in 0..YIELDS_MAX {
-            tokio::task::yield_now().await;
-            if runtime.global_queue_depth() == 0 {
-                break;
-            }
-        }
+        turn.yield_to_others().await;
         turn
     }
 
@@ -159,6 +152,18 @@ impl Permit {
     #[must_use]
     pub fn share(&self) -> Share {
         self.share
+    }
+
+    /// The second half of [`Pool::turn`], for a caller that limits only its wait in the queue.
+    pub async fn yield_to_others(&self) {
+        // Tokio moves the tasks of an overfull queue to its global queue, and serves that last. They go first here.
+        let runtime = tokio::runtime::Handle::current().metrics();
+        for _ in 0..YIELDS_MAX {
+            tokio::task::yield_now().await;
+            if runtime.global_queue_depth() == 0 {
+                break;
+            }
+        }
     }
 
     /// Changes the amount if that is possible now. Shrinking always is.
