@@ -38,11 +38,20 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Connects a person to their first node, or to the one that is `shift` places further.
+    /// Connects a person to their first node, or to the one that they try `shift` attempts later.
     pub fn line(&self, person: &Person, shift: usize) -> Line {
-        let node = self.nodes[(person.number as usize + shift) % self.nodes.len()];
+        let node = node_order(&self.nodes, person.number as usize)[shift % self.nodes.len()];
         Line::new(person, node, &self.trust)
     }
+}
+
+/// Returns the order in which a person tries the nodes. Each node is the first for equally many. The others are
+/// shuffled, as in the JavaScript client, so that the users of a dead node spread over all of them.
+fn node_order<T: Clone>(nodes: &[T], person: usize) -> Vec<T> {
+    let mut others = nodes.to_vec();
+    let mut order = vec![others.remove(person % nodes.len())];
+    order.extend(Rng::new(person as u64).shuffled(&others));
+    order
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -251,5 +260,23 @@ impl Browser {
             }
             Output::GiveUp => self.gives_up.set(true),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_users_of_a_dead_node_spread_over_all_others() {
+        let mut arrivals = [0; 5];
+        for person in (0..10_000).step_by(5) {
+            let mut order = node_order(&[0, 1, 2, 3, 4], person);
+            assert_eq!(order[0], 0);
+            arrivals[order[1]] += 1;
+            order.sort_unstable();
+            assert_eq!(order, [0, 1, 2, 3, 4]);
+        }
+        assert!(arrivals[1..].iter().all(|it| *it > 400), "{arrivals:?}");
     }
 }
