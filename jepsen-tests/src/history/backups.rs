@@ -61,9 +61,25 @@ pub enum Source {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     pub source: Source,
+    #[serde(default)]
+    pub gaps: Gaps,
     pub nodes: u64,
     /// The error is that of the command, of a node's start or of a request.
     pub result: Result<Contents, String>,
+}
+
+/// The parts that cannot reach a time, as `accord backup list` names them. They return as of the backup before it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gaps {
+    pub except_directory: bool,
+    pub except_channels: Vec<GapChannel>,
+    /// The number of further channels, which have been deleted since.
+    pub except_unnamed: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GapChannel {
+    pub id: String,
 }
 
 /// The data that a cluster shows through its API.
@@ -110,6 +126,12 @@ impl Backups {
 
     pub fn last_number(&self) -> Option<u64> {
         self.last.as_ref()?.number()
+    }
+}
+
+impl Gaps {
+    pub fn has_channel(&self, id: &str) -> bool {
+        self.except_channels.iter().any(|it| it.id == id)
     }
 }
 

@@ -5,7 +5,8 @@
 
 use accord_jepsen::checker::{Property, Property::*, check};
 use accord_jepsen::history::backups::{
-    Attempt, Backups, ChannelContents, Contents, Replica, Restore, Source, Survey, Time,
+    Attempt, Backups, ChannelContents, Contents, GapChannel, Gaps, Replica, Restore, Source,
+    Survey, Time,
 };
 use accord_jepsen::history::changes::{Event, Message};
 use accord_jepsen::history::{Action, History, Nanos, Value, jsonl};
@@ -296,12 +297,48 @@ fn a_correct_restore_may_end_anywhere_within_its_backup() {
 }
 
 #[test]
+fn a_gap_excuses_only_its_own_part_and_only_back_to_the_previous_backup() {
+    let gaps: [Change; 4] = [
+        |it| add_gap(it, APPENDED),
+        |it| add_gap(it, PERMANENT),
+        |it| it.restores[AT].gaps.except_directory = true,
+        |it| it.restores[AT].gaps.except_unnamed = 1,
+    ];
+    // Each loss, with the places of the gaps that excuse it.
+    let losses: [(Change, &[usize]); 7] = [
+        (|it| hold(it, AT, 1), &[0]),
+        (|it| hold(it, AT, 0), &[]),
+        (|it| hold(it, AT, 4), &[]),
+        (
+            |it| *channel(it, AT, PERMANENT) = restored("1", vec![original()]),
+            &[1],
+        ),
+        (
+            |it| drop(contents(it, AT).objects.remove("new server")),
+            &[2],
+        ),
+        (|it| drop(contents(it, AT).channels.remove(PERMANENT)), &[]),
+        (|it| lose_deleted_later(it, 400), &[1, 3]),
+    ];
+    for (number, (lose, excuses)) in losses.iter().enumerate() {
+        for (place, gap) in gaps.iter().enumerate() {
+            let mut history = correct();
+            lose(&mut history);
+            gap(&mut history);
+            let (found, is_excused) = (anomalies(&history), excuses.contains(&place));
+            assert_eq!(found.is_empty(), is_excused, "{number}, {place}: {found:?}");
+        }
+    }
+}
+
+#[test]
 fn a_run_that_achieved_too_little_proves_nothing() {
     assert_eq!(unchecked(&correct()), 0);
     let figures = check(&correct()).figures.backups;
     assert_eq!((figures.taken, figures.failed), (3, 1));
     assert_eq!((figures.trims, figures.erasures, figures.moves), (1, 2, 1));
-    let changes: [Change; 5] = [
+    let changes: [Change; 6] = [
+        |it| add_gap(it, APPENDED),
         |it| backups(it).attempts[0].result = Err("no majority".into()),
         |it| drop(it.restores.remove(EARLY)),
         |it| drop(it.restores.remove(AT)),
@@ -372,6 +409,7 @@ fn correct() -> History {
     ];
     let restore = |(source, contents)| Restore {
         source,
+        gaps: Gaps::default(),
         nodes: 2,
         result: Ok(contents),
     };
@@ -484,6 +522,10 @@ fn lose_deleted_later(history: &mut History, hundredths: u64) {
     };
     changes::add(history, 0, deletion);
     *channel(history, AT, PERMANENT) = restored("1", vec![original()]);
+}
+
+fn add_gap(history: &mut History, id: &str) {
+    history.restores[AT].gaps.except_channels = vec![GapChannel { id: id.into() }];
 }
 
 /// Makes a restore hold this many appends.

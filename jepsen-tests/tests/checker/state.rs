@@ -386,6 +386,7 @@ fn a_restore_is_the_state_at_a_position_during_its_backup() {
         });
         history.restores.push(Restore {
             source: Source::Backup(1),
+            gaps: backups::Gaps::default(),
             nodes: 1,
             result: Ok(Contents {
                 channels: [("channel".to_owned(), channel)].into(),

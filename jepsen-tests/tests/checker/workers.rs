@@ -2,7 +2,7 @@
 
 use accord_jepsen::checker::Property::{P43, P44, P45, P46, P47};
 use accord_jepsen::checker::{Property, check};
-use accord_jepsen::history::backups::{Contents, Restore, Source};
+use accord_jepsen::history::backups::{Contents, Gaps, Restore, Source};
 use accord_jepsen::history::changes::{Change, Message, Pos};
 use accord_jepsen::history::workers::{
     Action, Command, Entry, Final, Intervention, InterventionKind, Job, JobState, Lease, Outcome,
@@ -315,6 +315,7 @@ impl Run {
             jobs: vec![self.job],
         }));
         let restore = Restore {
+            gaps: Gaps::default(),
             source: Source::Backup(1),
             nodes: 1,
             result: Ok(Contents {

@@ -6,7 +6,7 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::backups::{Attempt, Backups, Source};
+use crate::history::backups::{Attempt, Backups, Gaps, Source};
 use crate::history::changes::{Change, Event};
 use crate::history::{Bite, History, Nanos};
 
@@ -48,7 +48,10 @@ impl BackupFigures {
             };
             match restore.source {
                 Source::Backup(_) => figures.restored_backups += 1,
-                Source::Time(_) => figures.restored_times += 1,
+                Source::Time(_) if reaches_time(history, &restore.gaps) => {
+                    figures.restored_times += 1
+                }
+                Source::Time(_) => {}
             }
             let replicas = contents.channels.values().flat_map(|it| &it.replicas);
             figures.hashes += replicas.filter(|it| it.logical_hash.is_some()).count() as u64;
@@ -93,6 +96,15 @@ impl fmt::Display for BackupFigures {
             self.hashes
         )
     }
+}
+
+/// The product names its own gaps, so a restore proves nothing if every append-only channel has one.
+fn reaches_time(history: &History, gaps: &Gaps) -> bool {
+    let mut ids = history
+        .channels
+        .iter()
+        .filter_map(|path| path.rsplit('/').next());
+    gaps.except_channels.is_empty() || ids.any(|id| !gaps.has_channel(id))
 }
 
 fn meets_fault(history: &History, attempt: &Attempt) -> bool {

@@ -11,7 +11,7 @@ pub use figures::BackupFigures;
 use super::facts::Facts;
 use super::report::{Anomaly, Property, Report};
 use super::{changes, state::Channel as StateChannel};
-use crate::history::backups::{Backups, Source};
+use crate::history::backups::{Backups, Gaps, Restore, Source};
 use crate::history::{History, Nanos};
 
 /// A full backup and two increments.
@@ -21,13 +21,16 @@ const ROUNDING: Nanos = 1_000_000;
 
 /// The part of the run that a restore must hold, and the part that it may hold.
 #[derive(Debug, Clone, Copy)]
-pub struct Cut {
+pub struct Cut<'h> {
     /// The restore has everything that a client saw before this.
     pub from: Nanos,
     /// The restore has nothing that was requested after this.
     pub until: Nanos,
-    /// A channel whose deletion was requested by the second time is complete only up to the first.
-    pub if_deleted: Option<(Nanos, Nanos)>,
+    /// Replaces `from` for the parts that return as of the previous backup.
+    earlier: Nanos,
+    /// These parts do, and so does a channel whose deletion was requested by `deleted_by`.
+    gaps: &'h Gaps,
+    deleted_by: Nanos,
     /// No message has a later timestamp.
     pub timestamp_max: u64,
 }
@@ -40,7 +43,7 @@ pub fn check(facts: &Facts<'_>, state_channels: &[StateChannel<'_>], report: &mu
     check_commands(backups, report);
     let changing = changes::Restorable::all(history);
     for restore in &history.restores {
-        let cut = Cut::of(history, backups, restore.source);
+        let cut = Cut::of(history, backups, restore);
         let mut add = |property, what: &str| {
             let what = format!(
                 "the restore of {} on {} nodes: {what}",
@@ -69,16 +72,36 @@ pub fn check(facts: &Facts<'_>, state_channels: &[StateChannel<'_>], report: &mu
     note_unproven(history, report);
 }
 
-impl Cut {
-    fn of(history: &History, backups: &Backups, source: Source) -> Option<Self> {
+impl<'h> Cut<'h> {
+    /// Returns the cut for the lists of servers and channels.
+    pub fn of_directory(self) -> Self {
+        self.earlier_if(self.gaps.except_directory)
+    }
+
+    /// Returns the cut for a channel's contents. `doomed_at` is the first request to delete it.
+    pub fn of_channel(self, id: &str, doomed_at: Option<Nanos>) -> Self {
+        let is_named = self.gaps.has_channel(id);
+        let has_unnamed = self.gaps.except_unnamed > 0;
+        let is_deleted = doomed_at.is_some_and(|at| at <= self.deleted_by || has_unnamed);
+        self.earlier_if(is_named || is_deleted)
+    }
+
+    fn earlier_if(self, is_earlier: bool) -> Self {
+        let from = if is_earlier { self.earlier } else { self.from };
+        Self { from, ..self }
+    }
+
+    fn of(history: &History, backups: &Backups, restore: &'h Restore) -> Option<Self> {
         let between = |from, until| Self {
             from,
             until,
-            if_deleted: None,
+            earlier: from,
+            gaps: &restore.gaps,
+            deleted_by: 0,
             timestamp_max: u64::MAX,
         };
         let mut taken = backups.taken();
-        match source {
+        match restore.source {
             Source::Backup(number) => {
                 let (_, attempt) = taken.find(|(other, _)| *other == number)?;
                 Some(between(attempt.invoked, attempt.returned))
@@ -91,10 +114,8 @@ impl Cut {
                 let previous = backups.taken().rfind(|(_, it)| it.returned <= time.before);
                 let next = taken.find(|(_, it)| it.invoked > time.after + ROUNDING);
                 Some(Self {
-                    if_deleted: Some((
-                        previous.map_or(0, |(_, it)| it.invoked),
-                        next.map_or(Nanos::MAX, |(_, it)| it.returned),
-                    )),
+                    earlier: previous.map_or(0, |(_, it)| it.invoked),
+                    deleted_by: next.map_or(Nanos::MAX, |(_, it)| it.returned),
                     timestamp_max: time.unix_ms,
                     ..between(time.before, time.after + ROUNDING)
                 })

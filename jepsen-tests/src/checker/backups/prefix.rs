@@ -6,13 +6,13 @@ use crate::history::backups::{ChannelContents, Contents};
 use crate::history::changes::Message;
 use crate::history::{Action, History, Outcome, Seen, Value};
 
-pub fn check(facts: &Facts<'_>, contents: &Contents, cut: Cut, add: &mut impl FnMut(&str)) {
-    check_creations(facts.history, contents, cut, add);
+pub fn check(facts: &Facts<'_>, contents: &Contents, cut: Cut<'_>, add: &mut impl FnMut(&str)) {
+    check_creations(facts.history, contents, cut.of_directory(), add);
     for (channel, _, log) in facts.with_log() {
         let path = facts.history.channels.get(channel.ix.0 as usize);
         let id = path.and_then(|path| path.rsplit('/').next());
-        let checked = match id.and_then(|id| contents.channels.get(id)) {
-            Some(restored) => check_channel(channel, log, restored, cut),
+        let checked = match id.and_then(|id| contents.channels.get_key_value(id)) {
+            Some((id, restored)) => check_channel(channel, log, restored, cut.of_channel(id, None)),
             None => Err("is missing".to_owned()),
         };
         if let Err(what) = checked {
@@ -34,7 +34,7 @@ fn check_channel(
     channel: &Channel<'_>,
     log: &[Seen],
     restored: &ChannelContents,
-    cut: Cut,
+    cut: Cut<'_>,
 ) -> Result<(), String> {
     for (place, shown) in restored.messages.iter().enumerate() {
         let original = log.get(place);
@@ -74,7 +74,12 @@ fn unchanged(seen: &Seen) -> Message {
 }
 
 /// Checks the servers and channels that are never renamed or deleted.
-fn check_creations(history: &History, contents: &Contents, cut: Cut, add: &mut impl FnMut(&str)) {
+fn check_creations(
+    history: &History,
+    contents: &Contents,
+    cut: Cut<'_>,
+    add: &mut impl FnMut(&str),
+) {
     for operation in &history.operations {
         let (
             Action::CreateServer { name } | Action::CreateChannel { name, .. },

@@ -43,28 +43,25 @@ impl<'h> Restorable<'h> {
         by_channel(history).map(of_channel).collect()
     }
 
-    pub fn check(&self, contents: &Contents, cut: Cut, add: &mut impl FnMut(&str)) {
+    pub fn check(&self, contents: &Contents, cut: Cut<'_>, add: &mut impl FnMut(&str)) {
         let add = &mut |what: &str| add(&format!("changes channel {} {what}", self.number));
         let channel = &self.channel;
-        let is_doomed_by = |time| channel.doomed_at.is_some_and(|at| at <= time);
+        let is_doomed = channel.doomed_at.is_some_and(|at| at <= cut.until);
+        let directory = cut.of_directory();
         match contents.channels.get(channel.id) {
-            Some(_) if channel.deleted_at.is_some_and(|at| at < cut.from) => {
+            Some(_) if channel.deleted_at.is_some_and(|at| at < directory.from) => {
                 add("exists, but was deleted before");
             }
             Some(restored) => {
-                let from = match cut.if_deleted {
-                    Some((from, deleted_by)) if is_doomed_by(deleted_by) => from,
-                    _ => cut.from,
-                };
-                self.check_messages(restored, Cut { from, ..cut }, add);
+                self.check_messages(restored, cut.of_channel(channel.id, channel.doomed_at), add);
             }
-            None if is_doomed_by(cut.until) || channel.seen_before(cut.from) == Pos::default() => {}
+            None if is_doomed || channel.seen_before(directory.from) == Pos::default() => {}
             None => add("is missing"),
         }
-        self.check_names(contents, cut, add);
+        self.check_names(contents, directory, add);
     }
 
-    fn check_messages(&self, restored: &ChannelContents, cut: Cut, add: &mut impl FnMut(&str)) {
+    fn check_messages(&self, restored: &ChannelContents, cut: Cut<'_>, add: &mut impl FnMut(&str)) {
         let pos = restored.pos;
         let read = Read {
             node: 0,
@@ -100,7 +97,7 @@ impl<'h> Restorable<'h> {
         }
     }
 
-    fn check_names(&self, contents: &Contents, cut: Cut, add: &mut impl FnMut(&str)) {
+    fn check_names(&self, contents: &Contents, cut: Cut<'_>, add: &mut impl FnMut(&str)) {
         let renames = self.channel.events.iter().filter_map(|event| match event {
             Event::Rename(rename) => Some(rename),
             _ => None,

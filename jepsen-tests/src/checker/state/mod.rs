@@ -64,12 +64,13 @@ pub fn check<'h>(history: &'h History, report: &mut Report) -> Vec<Channel<'h>> 
 
 impl Channel<'_> {
     /// P25: a restored channel must pass as a linearizable read that ran while its backup did.
-    pub fn check_restore(&self, contents: &Contents, cut: Cut, add: &mut impl FnMut(&str)) {
+    pub fn check_restore(&self, contents: &Contents, cut: Cut<'_>, add: &mut impl FnMut(&str)) {
         let mut add = |what: &str| add(&format!("the {} channel {what}", self.records.kind));
-        let floor = self.floors.before(cut.from);
+        let from = cut.of_channel(self.records.id, None).from;
+        let floor = self.floors.before(from);
         let restored = contents.channels.get(self.records.id);
         let Some((restored, state)) = restored.and_then(|it| Some((it, it.state.as_ref()?))) else {
-            if floor != Default::default() {
+            if self.floors.before(cut.of_directory().from) != Default::default() {
                 add("is missing");
             }
             return;

@@ -10,13 +10,16 @@ use tokio::time::timeout;
 
 use super::{COMMAND_WITHIN, folder};
 use crate::cluster::Cluster;
-use crate::history::backups::Source;
+use crate::history::backups::{Gaps, Source};
 
 /// The output of `accord backup list`.
 #[derive(Debug, Default, Deserialize)]
 pub struct Listing {
     pub backups: Vec<Backup>,
     pub restorable: Vec<Interval>,
+    /// 4c2ba67 does not list these.
+    #[serde(default)]
+    pub partly_restorable: Vec<PartialInterval>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -30,6 +33,29 @@ pub struct Backup {
 pub struct Interval {
     pub from: u64,
     pub to: u64,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct PartialInterval {
+    #[serde(flatten)]
+    pub interval: Interval,
+    #[serde(flatten)]
+    pub gaps: Gaps,
+}
+
+impl Listing {
+    /// Returns the parts that a restore of `source` cannot reach, or `None` for a time that is not offered.
+    pub fn gaps(&self, source: Source) -> Option<Gaps> {
+        let Source::Time(time) = source else {
+            return Some(Gaps::default());
+        };
+        let has_time = |it: &Interval| (it.from..=it.to).contains(&time.unix_ms);
+        if self.restorable.iter().any(has_time) {
+            return Some(Gaps::default());
+        }
+        let mut partial = self.partly_restorable.iter();
+        Some(partial.rfind(|it| has_time(&it.interval))?.gaps.clone())
+    }
 }
 
 /// Returns the backup's number. Kills the command after `within`.
@@ -61,6 +87,7 @@ pub async fn restore(
     node: u64,
     backups: &Path,
     source: Source,
+    gaps: &Gaps,
 ) -> Result<(), String> {
     let mut command = Command::from(cluster.client_command());
     command.arg("restore").arg(backups).arg("--yes");
@@ -70,6 +97,7 @@ pub async fn restore(
         Source::Backup(number) => command.args(["--backup", &number.to_string()]),
         Source::Time(time) => command.args(["--at", &rfc3339(time.unix_ms)]),
     };
+    command.args((*gaps != Gaps::default()).then_some("--nearest-earlier"));
     run(command, COMMAND_WITHIN).await.map(drop)
 }
 

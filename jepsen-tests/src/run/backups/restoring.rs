@@ -9,7 +9,7 @@ use super::{BackupClient, STEP_WITHIN, contents, folder};
 use crate::client::api::post_until_acknowledged;
 use crate::client::wire::ChannelRef;
 use crate::cluster::{Cluster, ClusterOptions};
-use crate::history::backups::{Attempt, Backups, Contents, Restore, Source};
+use crate::history::backups::{Attempt, Backups, Contents, Gaps, Restore, Source};
 use crate::history::{Recorder, RunClock};
 use crate::rng::Rng;
 use crate::run::Say;
@@ -21,6 +21,8 @@ const SIZES: [u64; 5] = [1, 2, 3, 4, 5];
 /// For each such period of load, one backup and one time are restored. Each restore takes a few seconds.
 /// That of a large cluster takes minutes, so it gets only one of each.
 const LOAD_PER_RESTORE: Duration = Duration::from_secs(10);
+/// One time with gaps is restored for this many without.
+const RESTORES_PER_PARTIAL: u64 = 3;
 
 impl BackupClient<'_> {
     /// Needs only the files, so the original nodes may be dead.
@@ -40,9 +42,11 @@ impl BackupClient<'_> {
             // The first restore has several replicas to compare.
             let nodes = *self.rng.pick(&sizes[usize::from(restores.is_empty())..]);
             say(&format!("restoring {source} on {nodes} nodes"));
-            let result = Box::pin(self.restore_cluster(source, nodes)).await;
+            let gaps = listing.gaps(source).unwrap_or_default();
+            let result = Box::pin(self.restore_cluster(source, &gaps, nodes)).await;
             restores.push(Restore {
                 source,
+                gaps,
                 nodes,
                 result: result.map_err(|error| error.to_string()),
             });
@@ -63,14 +67,16 @@ impl BackupClient<'_> {
         };
         let numbers = self.record.attempts.iter().filter_map(Attempt::number);
         let increments = numbers.skip(1).map(Source::Backup).collect();
-        let times = self.times.iter().filter(|time| {
-            let mut intervals = listing.restorable.iter();
-            intervals.any(|it| (it.from..=it.to).contains(&time.unix_ms))
-        });
-        let times = times.copied().map(Source::Time).collect();
+        let times = self.times.iter().copied().map(Source::Time);
+        let offered = times.filter(|time| listing.gaps(*time).is_some());
+        let (whole, partial): (Vec<_>, Vec<_>) =
+            offered.partition(|time| listing.gaps(*time) == Some(Gaps::default()));
         let mut sources = Vec::from_iter(self.record.last_number().map(Source::Backup));
         sources.extend(sample(increments, count, &mut self.rng));
-        sources.extend(sample(times, count, &mut self.rng));
+        // Slow backups all follow an erasure or a trim, so every time may have gaps.
+        let partial_count = (count / RESTORES_PER_PARTIAL).max(whole.is_empty().into());
+        sources.extend(sample(whole, count, &mut self.rng));
+        sources.extend(sample(partial, partial_count, &mut self.rng));
         sources
     }
 
@@ -78,6 +84,7 @@ impl BackupClient<'_> {
     async fn restore_cluster(
         &self,
         source: Source,
+        gaps: &Gaps,
         nodes: u64,
     ) -> Result<Contents, Box<dyn Error + Send + Sync>> {
         let cluster = Cluster::prepare(ClusterOptions {
@@ -91,7 +98,7 @@ impl BackupClient<'_> {
         })?;
         let ids = cluster.ids();
         for node in &ids {
-            command::restore(&cluster, *node, &folder(self.cluster), source).await?;
+            command::restore(&cluster, *node, &folder(self.cluster), source, gaps).await?;
         }
         ids.iter().try_for_each(|node| cluster.start_node(*node))?;
         cluster.wait_all_ready().await?;
