@@ -1,5 +1,6 @@
 //! Verifies a run's backups, and restores some of them into new clusters.
 
+use std::cmp::Reverse;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,14 +70,19 @@ impl BackupClient<'_> {
         let increments = numbers.skip(1).map(Source::Backup).collect();
         let times = self.times.iter().copied().map(Source::Time);
         let offered = times.filter(|time| listing.gaps(*time).is_some());
-        let (whole, partial): (Vec<_>, Vec<_>) =
+        let (whole, mut partial): (Vec<_>, Vec<_>) =
             offered.partition(|time| listing.gaps(*time) == Some(Gaps::default()));
         let mut sources = Vec::from_iter(self.record.last_number().map(Source::Backup));
         sources.extend(sample(increments, count, &mut self.rng));
         // Slow backups all follow an erasure or a trim, so every time may have gaps.
-        let partial_count = (count / RESTORES_PER_PARTIAL).max(whole.is_empty().into());
+        // The time with the fewest proves the most: an erasure leaves one in each busy channel.
+        if whole.is_empty() {
+            let gaps = |time: &Source| listing.gaps(*time).map(|it| it.except_channels.len());
+            partial.sort_by_cached_key(|time| Reverse(gaps(time)));
+            sources.extend(partial.pop());
+        }
         sources.extend(sample(whole, count, &mut self.rng));
-        sources.extend(sample(partial, partial_count, &mut self.rng));
+        sources.extend(sample(partial, count / RESTORES_PER_PARTIAL, &mut self.rng));
         sources
     }
 
