@@ -1,5 +1,6 @@
 //! Damaged table files: reads and backups use another replica, and the node repairs itself.
 
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -44,10 +45,12 @@ fn flip(data_dir: &Path, message: &Message) {
     let (wanted, mut flips) = (&message.message.as_bytes()[100..130], 0);
     for file in std::fs::read_dir(data_dir.join("db")).unwrap() {
         let path = file.unwrap().path();
-        let mut bytes = std::fs::read(&path).unwrap_or_default();
+        let bytes = std::fs::read(&path).unwrap_or_default();
         if let Some(at) = bytes.windows(wanted.len()).position(|it| it == wanted) {
-            bytes[at + wanted.len()] ^= 1;
-            std::fs::write(path, bytes).unwrap();
+            // A running node must not see the file truncated.
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            let at = at + wanted.len();
+            file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
             flips += 1;
         }
     }
@@ -60,6 +63,16 @@ async fn flip_while_stopped(cluster: &Cluster, node: u64, message: &Message) {
     flip(cluster.data_dir(node), message);
     cluster.start_node(node).unwrap();
     cluster.wait_ready(node).await.unwrap();
+}
+
+/// Breaks a node's configuration, so that it postpones its repair. Returns the function that restores the file.
+fn prevent_restart(cluster: &Cluster, node: u64) -> impl FnOnce() {
+    // The harness starts each node with a copy of its file.
+    let mut path = cluster.config_path(node).as_os_str().to_owned();
+    path.push(".started");
+    let valid = std::fs::read(&path).unwrap();
+    std::fs::write(&path, "not a configuration").unwrap();
+    move || std::fs::write(path, valid).unwrap()
 }
 
 async fn scrub(api: &Api) {
@@ -178,11 +191,7 @@ fn a_node_that_could_not_start_again_postpones_its_repair_and_delays_no_other() 
     run(240, async {
         let cluster = own_cluster(3).await;
         let (filled, api) = (fill(&cluster, 2).await, cluster.api(1));
-        // The harness starts each node with a copy of its file.
-        let mut path = cluster.config_path(1).as_os_str().to_owned();
-        path.push(".started");
-        let valid = std::fs::read(&path).unwrap();
-        std::fs::write(&path, "not a configuration").unwrap();
+        let allow_restart = prevent_restart(&cluster, 1);
         for (node, each) in [1, 2].into_iter().zip(&filled) {
             flip(cluster.data_dir(node), &each.messages[15]);
         }
@@ -193,11 +202,50 @@ fn a_node_that_could_not_start_again_postpones_its_repair_and_delays_no_other() 
         };
         wait_for_view(&api, "the repair of node 2", is_postponed).await;
         assert!(!cluster.log(1).contains("restarting to repair"));
-        std::fs::write(&path, valid).unwrap();
+        allow_restart();
         assert_eq!(
             total(&wait_healthy(&cluster, &api).await, "files_repaired"),
             2
         );
+    });
+}
+
+#[test]
+fn a_leader_whose_replica_halts_is_replaced_while_its_node_stays_up() {
+    run(240, async {
+        let cluster = own_cluster(3).await;
+        let filled = fill(&cluster, 1).await.remove(0);
+        let channel = &filled.channel;
+        let leader = cluster.api(1).leader_of(channel, SOON).await.unwrap();
+        let (follower, intact) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let allow_restart = prevent_restart(&cluster, leader);
+        // The follower fetches its replica again, and the leader halts when it cannot read an entry for it.
+        flip(cluster.data_dir(leader), &filled.messages[20]);
+        flip(cluster.data_dir(follower), &filled.messages[10]);
+        let api = cluster.api(intact);
+        scrub(&api).await;
+        // No client uses the channel meanwhile, because a refused request also starts an election.
+        let is_fetched = |view: &Value| total(view, "replicas_repaired") == 1;
+        wait_for_view(&api, "the follower's repair", is_fetched).await;
+        assert_ne!(api.leader_of(channel, SOON).await.unwrap(), leader);
+        cluster.wait_all_ready().await.unwrap();
+        for api in cluster.apis(&[leader, follower, intact]) {
+            api.post(channel, "ann", "two of three").await.unwrap();
+            assert!(
+                read_whole(&api, channel)
+                    .await
+                    .starts_with(&filled.messages)
+            );
+        }
+
+        allow_restart();
+        let view = wait_healthy(&cluster, &api).await;
+        assert_eq!(total(&view, "replicas_repaired"), 2);
+        assert_intact(&cluster, &filled).await;
+        // The repaired replica counts again.
+        cluster.kill(intact).unwrap();
+        let api = cluster.api(follower);
+        api.post(channel, "ann", "the other two").await.unwrap();
     });
 }
 

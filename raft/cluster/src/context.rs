@@ -24,6 +24,7 @@ use crate::health::clocks::Clocks;
 use crate::health::directory_lag::DirectoryLag;
 use crate::health::disk_space::SpaceReports;
 use crate::health::half_linked::HalfLinked;
+use crate::health::halted::HaltedReplicas;
 use crate::health::vitals::ReportTable;
 use crate::roster::LocalRoster;
 
@@ -35,6 +36,7 @@ pub(crate) struct Context {
     pub(crate) known_space: SpaceReports,
     pub(crate) directory_lag: DirectoryLag,
     pub(crate) half_linked: HalfLinked,
+    pub(crate) halted: HaltedReplicas,
     pub(crate) vitals: ReportTable,
     pub(crate) stopping: watch::Sender<bool>,
     /// Also set when the node stops. Every write reads it, so it has no lock.
@@ -60,6 +62,7 @@ impl Context {
             known_space: SpaceReports::default(),
             directory_lag: DirectoryLag::default(),
             half_linked: HalfLinked::default(),
+            halted: HaltedReplicas::default(),
             vitals: ReportTable::default(),
             stopping: watch::Sender::new(false),
             draining: AtomicBool::new(false),
@@ -121,8 +124,17 @@ impl Context {
     pub(crate) fn takes_part(&self, group: GroupId, node: NodeId) -> bool {
         match group == DIRECTORY {
             true => self.is_up(node),
-            false => self.is_available(node),
+            false => self.is_available(node) && !self.has_halted(group, node),
         }
+    }
+
+    /// Whether damage has stopped a node's replica of a channel. The channel treats that node as if it were down.
+    pub(crate) fn has_halted(&self, group: GroupId, node: NodeId) -> bool {
+        group != DIRECTORY
+            && match node == self.node() {
+                true => self.store.is_halted(group),
+                false => self.halted.contains(group, node),
+            }
     }
 
     /// Whether a node has resigned because it is slow. Its followers replace it as if it were dead, but it

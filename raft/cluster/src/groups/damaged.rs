@@ -1,6 +1,7 @@
 //! Keeps a damaged replica from failing more than itself (docs/adr/0050).
 
 use accord_storage::GroupId;
+use accord_transport::NodeId;
 
 use super::Groups;
 use crate::api::ReadError;
@@ -12,6 +13,17 @@ impl Groups {
             ReadError::Storage(_) if self.ctx.store.is_damaged(id) => ReadError::Damaged,
             ReadError::Recovering if self.ctx.store.loss(id).is_some() => ReadError::Damaged,
             error => error,
+        }
+    }
+
+    /// Handles a peer's replica that has halted, or no longer is. A hibernating group checks its leader when it wakes.
+    pub(crate) fn halt_changed(&self, id: GroupId, node: NodeId) {
+        if self.registry.look(id, |_| ()).is_none() {
+            return;
+        }
+        match self.ctx.has_halted(id, node) {
+            true => self.elections.node_failed(self.get(id), node),
+            false => self.elections.node_returned(self.get(id), node),
         }
     }
 

@@ -333,8 +333,12 @@ fn channel_unavailability_reason(services: &Services, channel: Uuid) -> Option<S
     let away: Vec<NodeId> = voters.iter().copied().filter(is_away).collect();
     if voters.len() - away.len() < quorum(voters.len()) {
         let (count, down) = (voters.len(), format::nodes(&away));
+        let state = match away.iter().any(|node| ctx.has_halted(group, *node)) {
+            true => "down or have a damaged replica",
+            false => "down",
+        };
         return Some(format!(
-            "of the {count} nodes that hold this channel, {down} are down"
+            "of the {count} nodes that hold this channel, {down} are {state}"
         ));
     }
     let leader = groups.registry.look(group, Group::status)?.leader?;

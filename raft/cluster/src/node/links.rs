@@ -9,8 +9,6 @@ use accord_transport::Rejection;
 use super::services::Services;
 use crate::controllers::recovery::news;
 use crate::groups::disk_space;
-use crate::groups::elections::CampaignQueue;
-use crate::groups::readmission;
 use crate::health::vitals::report::Report;
 
 /// Handles a peer that has become reachable or can replicate again.
@@ -21,25 +19,7 @@ pub(crate) fn on_peer_up(services: &Arc<Services>, node: NodeId) {
         services.hibernation.returned(node);
     }
     for group in groups.all() {
-        group.check_leader();
-        if !ctx.takes_part(group.id, node) {
-            continue;
-        }
-        let Some(replica) = group.open_replica() else {
-            continue;
-        };
-        group.recover_commit_index_soon(&replica);
-        if readmission::is_detached(&group, node) {
-            groups.elections.readmit(group, node);
-            continue;
-        }
-        let leader = replica.consensus.leadership().confirmed();
-        // The group may have a quorum again.
-        if !leader.is_some_and(|leader| ctx.may_lead(group.id, leader)) {
-            groups
-                .elections
-                .ensure_leader(&group, CampaignQueue::LeaderLost);
-        }
+        groups.elections.node_returned(group, node);
     }
 }
 
@@ -111,13 +91,6 @@ pub(super) fn serve_vitals(
 /// Starts elections in the open groups that `node` leads.
 fn replace_leader(services: &Arc<Services>, node: NodeId) {
     for group in services.groups.all() {
-        group.check_leader();
-        let led = group
-            .open_replica()
-            .is_some_and(|replica| replica.consensus.leadership().likely() == Some(node));
-        if led && !services.ctx.is_stopping() {
-            let elections = Arc::clone(&services.groups.elections);
-            tokio::spawn(elections.replace_leader(group, node));
-        }
+        services.groups.elections.node_failed(group, node);
     }
 }

@@ -337,9 +337,12 @@ impl Node {
         let mut tries = 0;
         loop {
             group.check_exists()?;
+            // A node that is down may be repairing its replica.
+            let has_halted = |node| self.ctx().is_up(node) && self.ctx().has_halted(group.id, node);
+            let is_unreadable = |node| damaged.contains(&node) || has_halted(node);
             if group
                 .replicas()
-                .is_some_and(|it| it.iter().all(|node| damaged.contains(node)))
+                .is_some_and(|it| it.into_iter().all(is_unreadable))
             {
                 return Err(ReadError::Damaged);
             }

@@ -43,7 +43,7 @@ impl Hibernation {
         for node in nodes {
             self.absences.record_lagging(group, *node);
             // If the peer has already reconnected, its catch-up pass missed this group.
-            if self.ctx.is_available(*node) {
+            if self.ctx.takes_part(group, *node) {
                 self.returned(*node);
             }
         }

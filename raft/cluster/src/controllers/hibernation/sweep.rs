@@ -225,8 +225,11 @@ impl Sweep<'_> {
     fn has_caught_up(&self, leader: &Replica, caught_up: &CaughtUpFollowers) -> bool {
         let followers = self.followers(leader);
         let missing = caught_up.missing(&followers);
-        leader.consensus.group().log_state().last == Some(caught_up.last)
-            && !missing.iter().any(|node| self.ctx.is_available(*node))
+        let stored = leader.consensus.group();
+        stored.log_state().last == Some(caught_up.last)
+            && !missing
+                .iter()
+                .any(|node| self.ctx.takes_part(stored.id(), *node))
     }
 
     fn followers(&self, leader: &Replica) -> Vec<NodeId> {
@@ -322,7 +325,7 @@ impl Sweep<'_> {
                         caught_up.nodes.push(node)
                     }
                     // Treat an unavailable follower as down: it does not keep the group open.
-                    _ if !self.ctx.is_available(node) => {}
+                    _ if !self.ctx.takes_part(id, node) => {}
                     _ => *caught_up = None,
                 }
             }

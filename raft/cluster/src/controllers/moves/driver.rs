@@ -221,7 +221,7 @@ impl Driver {
             return Ok(current);
         }
         let mut unable = target.to_vec();
-        unable.retain(|node| !current.contains(node) && !group.ctx.is_available(*node));
+        unable.retain(|node| !current.contains(node) && !group.ctx.takes_part(group.id, *node));
         let able: Vec<_> = target
             .iter()
             .copied()

@@ -107,7 +107,7 @@ pub(super) async fn wait_to_retry(ctx: &Context) -> Result<(), ReadError> {
 /// only on request.
 async fn wake_leader(group: &Group, source: Option<NodeId>) {
     let mut asked = others(group, source);
-    asked.retain(|node| group.ctx.is_up(*node));
+    asked.retain(|node| group.ctx.is_up(*node) && !group.ctx.has_halted(group.id, *node));
     if let Some(leader) = find_leader(group, &asked).await {
         asked = vec![leader];
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_runtime::lock::lock;
+use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::PING_EVERY;
 use accord_transport::Peer;
@@ -94,13 +95,18 @@ impl Scrub {
             self.update(|progress| progress.requested = progress.requested.max(report.requested));
             self.requested.send_replace(());
         }
-        let reports = &mut lock(&self.state).reports;
+        let mut state = lock(&self.state);
         // A response can arrive after a later request of the same peer.
-        if reports
-            .get(&from)
-            .is_none_or(|known| !report.is_older_than(known))
-        {
-            reports.insert(from, report);
+        let known = state.reports.get(&from);
+        if known.is_some_and(|known| report.is_older_than(known)) {
+            return;
+        }
+        let halted = report.halted.iter().copied().map(GroupId).collect();
+        let changed = self.ctx.halted.replace(from, halted);
+        state.reports.insert(from, report);
+        drop(state);
+        for id in changed {
+            self.groups.halt_changed(id, from);
         }
     }
 }

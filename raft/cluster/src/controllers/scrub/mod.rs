@@ -40,6 +40,7 @@ use crate::api::storage_error;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::health::recovery::Recovery;
+use wire::HALTED_MAX;
 use wire::LISTED_MAX;
 use wire::Phase;
 use wire::Progress;
@@ -175,6 +176,7 @@ impl Scrub {
             groups_repaired: damage.repaired.groups,
             without_copy: without_copy.take(LISTED_MAX).map(|id| id.0).collect(),
             diverged: state.progress.diverged.clone(),
+            halted: Vec::from_iter(damage.halted.iter().take(HALTED_MAX).map(|id| id.0)),
         }
     }
 

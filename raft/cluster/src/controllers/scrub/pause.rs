@@ -144,7 +144,10 @@ impl Pauses {
                 }
                 (Some(away), _) => away < PATIENCE && waited < PEER_REPAIR_MAX,
                 (None, phase) => {
-                    waited < PATIENCE && (phase == Phase::Starting || report.groups_set_aside > 0)
+                    // The channel of a halted replica would lose a second voter during this node's restart.
+                    let goes_first = !report.halted.is_empty() && self.closed.is_empty();
+                    let is_busy = phase == Phase::Starting || report.groups_set_aside > 0;
+                    waited < PATIENCE && (is_busy || goes_first)
                 }
             };
         }

@@ -121,9 +121,9 @@ impl Scrub {
 
     async fn fetch(&self, group: &GroupHandle) -> Result<(), ReadError> {
         let replica = catch_up(&self.recovery, group, None).await?;
+        tracing::info!(group = group.id.0, "a damaged replica was repaired");
         self.finish(group.id, true).await?;
         become_voter(group, &replica);
-        tracing::info!(group = group.id.0, "a damaged replica was repaired");
         Ok(())
     }
 

@@ -12,6 +12,8 @@ use crate::rpc::format::Bincode;
 
 /// The maximum length of a list of groups in a report.
 pub(super) const LISTED_MAX: usize = 256;
+/// The maximum number of halted groups in a report. Further ones may lack a leader until the node's repair.
+pub(super) const HALTED_MAX: usize = 2_048;
 const BYTES_MAX: usize = 32 << 10;
 
 /// Sends the sender's report, and returns the receiver's.
@@ -59,6 +61,8 @@ pub(crate) struct Report {
     /// Some of the damaged groups for which no other replica is intact.
     pub(super) without_copy: Vec<u64>,
     pub(super) diverged: BTreeMap<u64, NodeId>,
+    /// The groups whose replica has halted, so that the peers must continue without it.
+    pub(super) halted: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -163,6 +167,7 @@ mod tests {
         let report = Report {
             without_copy: ids.clone().collect(),
             diverged: ids.map(|id| (id, u64::MAX)).collect(),
+            halted: vec![u64::MAX; HALTED_MAX],
             ..Report::default()
         };
         let decoded = codec::decode::<Report, BYTES_MAX>(&codec::encode(&report));

@@ -192,19 +192,14 @@ fn has_no_vote(replica: &Replica, node: NodeId) -> bool {
 /// may have died before a restart.
 pub(super) fn has_live_leader(replica: &Replica, group: &Group, dead: Option<NodeId>) -> bool {
     let leader = replica.consensus.leadership().confirmed();
-    leader.is_some_and(|leader| Some(leader) != dead && !is_gone(group, leader))
-}
-
-/// Whether a leader is down, has resigned or has left the group.
-fn is_gone(group: &Group, leader: NodeId) -> bool {
-    !group.ctx.is_up(leader) || group.ctx.has_resigned(leader) || group.has_left(leader)
+    leader.is_some_and(|leader| Some(leader) != dead && !group.has_lost(leader))
 }
 
 /// Returns the confirmed leader if it is down or has resigned. If its first request arrived after its failure
 /// was detected, no election has started to replace it, and its lease would reject every pre-vote.
 fn dead_confirmed_leader(replica: &Replica, group: &Group) -> Option<NodeId> {
     let leader = replica.consensus.leadership().confirmed();
-    leader.filter(|leader| is_gone(group, *leader))
+    leader.filter(|leader| group.has_lost(*leader))
 }
 
 /// Returns the leader of the stored vote, if it is down or has resigned.
@@ -233,7 +228,7 @@ fn takes_part(replica: &Replica, ctx: &Context, node: NodeId) -> bool {
 async fn confirm_dead(replica: &Replica, group: &Group, dead: NodeId) -> bool {
     let ctx = &group.ctx;
     if ctx.is_up(dead) && !group.may_lead(dead) {
-        // The node cannot lead: it has lost its disk, has no disk space, has resigned, or has left the group.
+        // The node cannot lead: it has lost its disk, has no disk space, has resigned or halted, or has left the group.
         return true;
     }
     let Some(links) = ctx.transport() else {

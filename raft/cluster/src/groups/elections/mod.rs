@@ -96,10 +96,17 @@ impl Elections {
     /// Re-admits the reachable followers that a new leader has detached. They have returned during its election, or
     /// have refused their votes. The vitals monitor re-admits resigned nodes, which would hold the permits too long.
     fn readmit_reachable(self: &Arc<Self>, group: &GroupHandle) {
-        let detached = group.open_replica().map(|it| it.consensus.detached());
-        for node in detached.into_iter().flatten() {
+        let Some(replica) = group.open_replica() else {
+            return;
+        };
+        for node in replica.consensus.detached() {
             if self.ctx.may_lead(group.id, node) {
                 self.readmit(group.clone(), node);
+            } else if self.ctx.has_halted(group.id, node) {
+                // A repair needs a peer whose log is as new as the halted one, which may end with an unsent entry.
+                // Full Raft appends an entry of a later term.
+                let replica = Arc::clone(&replica);
+                tokio::spawn(async move { replica.consensus.fall_back().await });
             }
         }
     }
@@ -120,6 +127,38 @@ impl Elections {
             .and_then(|it| it.consensus.leadership().likely());
         if let Some(leader) = leader.filter(|leader| group.has_left(*leader)) {
             tokio::spawn(Arc::clone(self).replace_leader(group.clone(), leader));
+        }
+    }
+
+    /// Handles a node that may take part in the group again.
+    pub(crate) fn node_returned(self: &Arc<Self>, group: GroupHandle, node: NodeId) {
+        group.check_leader();
+        if !self.ctx.takes_part(group.id, node) {
+            return;
+        }
+        let Some(replica) = group.open_replica() else {
+            return;
+        };
+        group.recover_commit_index_soon(&replica);
+        if readmission::is_detached(&group, node) {
+            self.readmit(group, node);
+            return;
+        }
+        let leader = replica.consensus.leadership().confirmed();
+        // The group may have a quorum again.
+        if !leader.is_some_and(|leader| self.ctx.may_lead(group.id, leader)) {
+            self.ensure_leader(&group, CampaignQueue::LeaderLost);
+        }
+    }
+
+    /// Handles a node that can no longer lead the group. Starts an election if it is the leader.
+    pub(crate) fn node_failed(self: &Arc<Self>, group: GroupHandle, node: NodeId) {
+        group.check_leader();
+        let led = group
+            .open_replica()
+            .is_some_and(|replica| replica.consensus.leadership().likely() == Some(node));
+        if led && !self.ctx.is_stopping() {
+            tokio::spawn(Arc::clone(self).replace_leader(group, node));
         }
     }
 
@@ -199,7 +238,7 @@ impl Elections {
     }
 
     /// Campaigns to replace the leader `dead`, unless it returns or another node takes over.
-    pub(crate) async fn replace_leader(self: Arc<Self>, group: GroupHandle, dead: NodeId) {
+    async fn replace_leader(self: Arc<Self>, group: GroupHandle, dead: NodeId) {
         let campaign = campaign_in_turn(self, group, CampaignQueue::LeaderLost, Some(dead));
         vital::task("succession", campaign).await;
     }

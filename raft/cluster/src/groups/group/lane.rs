@@ -561,10 +561,7 @@ impl Lane {
             .leader_changes
             .as_ref()
             .map_or(Leadership::Unknown { term: 0 }, LeaderChanges::leadership);
-        let leads = |node: &NodeId| {
-            group.ctx.is_up(*node) && !group.ctx.has_resigned(*node) && !group.has_left(*node)
-        };
-        if let Some(leader) = leadership.confirmed().filter(leads) {
+        if let Some(leader) = leadership.confirmed().filter(|it| !group.has_lost(*it)) {
             return Destination::Leader(leader);
         }
         // A voter learns of a new leader through Raft. Only other nodes follow redirects.

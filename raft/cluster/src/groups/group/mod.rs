@@ -262,6 +262,14 @@ impl Group {
         self.placement().is_some_and(has_moved_away) && !self.replica_slot().is_some_and(is_voter)
     }
 
+    /// Whether a leader is down, has resigned, has halted or has left the group.
+    pub(crate) fn has_lost(&self, leader: NodeId) -> bool {
+        !self.ctx.is_up(leader)
+            || self.ctx.has_resigned(leader)
+            || self.ctx.has_halted(self.id, leader)
+            || self.has_left(leader)
+    }
+
     /// Whether a node is eligible as the group's leader or as a candidate.
     pub(crate) fn may_lead(&self, node: NodeId) -> bool {
         self.ctx.may_lead(self.id, node) && !self.has_left(node)
