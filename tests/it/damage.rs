@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, Message, wait_until};
+use accord_jepsen::{Api, ChannelRef, Cluster, ClusterOptions, Message, RaftOptions, wait_until};
 use serde_json::Value;
 
 use crate::disk::noise;
@@ -15,8 +15,8 @@ use crate::writer::{Writer, assert_kept, read_whole};
 /// Enough for several blocks per channel.
 const MESSAGES: u64 = 30;
 const TEXT_BYTES: usize = 3_000;
-/// A node waits a minute for a peer that cannot fetch its replica before this node has restarted too.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(180);
+/// A node may wait a minute for a peer's repair. This is shorter than the longest lease of a leader.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(115);
 
 struct Filled {
     channel: ChannelRef,
@@ -212,15 +212,42 @@ fn a_node_that_could_not_start_again_postpones_its_repair_and_delays_no_other() 
 
 #[test]
 fn a_leader_whose_replica_halts_is_replaced_while_its_node_stays_up() {
+    repairs_beside_a_damaged_leader(RaftOptions::default());
+}
+
+#[test]
+fn a_leader_that_cannot_read_its_snapshot_hands_over() {
+    repairs_beside_a_damaged_leader(RaftOptions {
+        snapshot_after_entries: Some(10),
+        snapshot_keep_entries: Some(10),
+        ..RaftOptions::default()
+    });
+}
+
+/// A follower fetches its replica again, while the leader cannot read all of it and does not restart.
+fn repairs_beside_a_damaged_leader(mut raft: RaftOptions) {
     run(240, async {
-        let cluster = own_cluster(3).await;
+        // The election must not depend on a timeout, which only some followers have.
+        raft.election_timeout_ms = Some(60_000);
+        let cluster = started(ClusterOptions { raft, ..options(3) }).await;
         let filled = fill(&cluster, 1).await.remove(0);
         let channel = &filled.channel;
-        let leader = cluster.api(1).leader_of(channel, SOON).await.unwrap();
-        let (follower, intact) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let (leader, follower, intact) = (3, 1, 2);
+        flip_while_stopped(&cluster, leader, &filled.messages[20]).await;
         let allow_restart = prevent_restart(&cluster, leader);
-        // The follower fetches its replica again, and the leader halts when it cannot read an entry for it.
-        flip(cluster.data_dir(leader), &filled.messages[20]);
+        // Node 3 is the first candidate when another leader of the first channel dies.
+        let damaged = cluster.api(leader);
+        loop {
+            cluster.wait_all_ready().await.unwrap();
+            damaged.post(channel, "ann", "awake").await.unwrap();
+            let current = damaged.leader_of(channel, SOON).await.unwrap();
+            if current == leader {
+                break;
+            }
+            cluster.kill(current).unwrap();
+            damaged.post(channel, "ann", "elected").await.unwrap();
+            cluster.start_node(current).unwrap();
+        }
         flip(cluster.data_dir(follower), &filled.messages[10]);
         let api = cluster.api(intact);
         scrub(&api).await;
@@ -461,10 +488,10 @@ fn the_periodic_scrub_repairs_the_directory_and_the_metadata_of_a_node() {
 #[test]
 fn a_divergence_is_reported_in_busy_and_idle_channels_and_all_copies_stay() {
     run(240, async {
-        let raft = accord_jepsen::RaftOptions {
+        let raft = RaftOptions {
             snapshot_after_entries: Some(10),
             snapshot_keep_entries: Some(1),
-            ..accord_jepsen::RaftOptions::default()
+            ..RaftOptions::default()
         };
         let environment = vec![(
             "ACCORD_PLANTED".into(),

@@ -18,6 +18,7 @@ pub(crate) mod pass;
 pub(crate) mod pause;
 mod problems;
 pub(crate) mod refill;
+mod succession;
 pub(crate) mod wire;
 
 use std::collections::BTreeMap;

@@ -59,6 +59,8 @@ pub(crate) struct Pauses {
     assessed: BTreeMap<String, Vec<GroupId>>,
     /// The damage for which no repair was possible, and the time of the next attempt.
     postponed: Option<(DamageReport, Instant)>,
+    /// The time before which no damaged leader looks for a successor again.
+    hand_over_at: Instant,
 }
 
 /// The work of one restart.
@@ -87,6 +89,7 @@ impl Pauses {
             reassess_at: None,
             assessed: BTreeMap::new(),
             postponed: None,
+            hand_over_at: Instant::now(),
         }
     }
 
@@ -205,6 +208,10 @@ impl Controller for Pauses {
             }));
         }
         let waited = self.since.get_or_insert_with(Instant::now).elapsed();
+        let recheck_after = waited.clamp(RECHECK_MIN, RECHECK_MAX);
+        if self.hand_over_at <= Instant::now() && !scrub.hand_over_damaged().await {
+            self.hand_over_at = Instant::now() + recheck_after;
+        }
         let is_urgent = !damage.halted.is_empty() || !damage.blocking.is_empty();
         let is_collecting =
             waited < SETTLE_TIME || (waited < PATIENCE && scrub.is_verifying_files());
@@ -228,10 +235,7 @@ impl Controller for Pauses {
         lock(&scrub.state).kept = kept.into_iter().collect();
         if plan == Plan::default() || !scrub.could_start_again().await? {
             self.waiting_since = None;
-            self.postponed = Some((
-                damage,
-                Instant::now() + waited.clamp(RECHECK_MIN, RECHECK_MAX),
-            ));
+            self.postponed = Some((damage, Instant::now() + recheck_after));
             return Ok(Next::after(POLL_INTERVAL));
         }
         Ok(match self.restart_in_turn(plan).await? {
