@@ -231,6 +231,11 @@ impl Controller for Pauses {
         }
         let affected = self.assessed.values().flatten().chain(&damage.malformed);
         let kept = scrub.without_copy(affected.copied().collect()).await?;
+        // A peer that has begun its own restart meanwhile may have an intact replica, but could not answer.
+        let has_link_changed = self.alive_changes.borrow().has_changed();
+        if !kept.is_empty() && (has_link_changed || self.must_wait_for_peers()) {
+            return Ok(Next::after(POLL_INTERVAL));
+        }
         let plan = Plan::new(&damage, &self.assessed, &kept, has_peers);
         lock(&scrub.state).kept = kept.into_iter().collect();
         if plan == Plan::default() || !scrub.could_start_again().await? {
