@@ -3,6 +3,7 @@
 mod draining;
 mod erasing;
 mod joining;
+mod reading;
 mod recovering;
 mod removing;
 mod replacing;

@@ -46,8 +46,8 @@ use crate::witness::ChannelEra;
 
 /// The minimum number of attempts at a remote read, on different replicas, even past the deadline.
 const REMOTE_TRIES_MAX: usize = 3;
-/// The time that a new subscriber waits for the leader to confirm the head, before it uses a stale one.
-const ATTACH_WAIT: Duration = Duration::from_secs(2);
+/// The wait for the leader to confirm a head, where a stale head is better than an error.
+const CONFIRM_WAIT: Duration = Duration::from_secs(2);
 
 /// The highest head that this node has returned from a remote replica, for each channel read that way.
 /// Entries last as long as the process, because reads through one node must be monotonic within an era,
@@ -246,15 +246,14 @@ impl Node {
         if self.groups().is_opening_overloaded(&group) {
             return Err(ReadError::Busy);
         }
-        if let Some(replica) = group.caught_up_locally(consistency).await? {
-            // The local replica may still be behind a remote read that this node has served.
-            if consistency == Consistency::Linearizable || self.has_caught_up(&group, &replica) {
-                let found =
-                    history::answer(pools, &replica, query, reader, memory.as_deref_mut()).await;
-                match found.map_err(|error| self.groups().explain(group.id, error)) {
-                    Err(ReadError::Damaged) => {}
-                    found => return found,
-                }
+        if let Some(replica) = self.local_replica(&group, consistency).await? {
+            let least = self.least_head(&group, consistency);
+            let found =
+                history::answer(pools, &replica, query, reader, memory.as_deref_mut()).await;
+            match found.map_err(|error| self.groups().explain(group.id, error)) {
+                Ok(Answer::Found(found)) if found.extent.pos < least => {}
+                Err(ReadError::Damaged) => {}
+                found => return found,
             }
         }
         let found = self.read_remote(&group, channel, query.clone(), reader, consistency);
@@ -288,8 +287,11 @@ impl Node {
         {
             return Ok(extent);
         }
-        if let Some(replica) = group.caught_up_locally(consistency).await? {
-            return Ok(history::answer_now(&replica, &Query::Extent, None)?.extent);
+        if let Some(replica) = self.local_replica(&group, consistency).await? {
+            let extent = history::answer_now(&replica, &Query::Extent, None)?.extent;
+            if extent.pos >= self.least_head(&group, consistency) {
+                return Ok(extent);
+            }
         }
         let found = self
             .read_remote(&group, channel, Query::Extent, None, consistency)
@@ -297,10 +299,36 @@ impl Node {
         Ok(found.extent)
     }
 
-    /// Returns whether the local replica has every message that this node has served from remote replicas.
-    fn has_caught_up(&self, group: &Group, replica: &Replica) -> bool {
-        let era = self.services().witness.channel_era(group.id);
-        replica.tap.pos() >= self.0.heads_seen.of(group.id, era)
+    /// Returns the local replica once it satisfies `consistency`, or `None` if another replica must serve the read.
+    async fn local_replica(
+        &self,
+        group: &GroupHandle,
+        consistency: Consistency,
+    ) -> Result<Option<Arc<Replica>>, ReadError> {
+        // A replica that has returned to this node may still be applying entries that its predecessor served.
+        if consistency == Consistency::Stale
+            && self.groups().was_released(group.id)
+            && group.can_serve_locally()
+        {
+            // Ignore the error: a stale read needs no majority.
+            let _ = tokio::time::timeout(CONFIRM_WAIT, group.is_caught_up()).await;
+            if group.can_serve_locally() {
+                self.groups().forget_released(group.id);
+            }
+        }
+        group.caught_up_locally(consistency).await
+    }
+
+    /// Returns the head that a local result must reach, because this node has served it from a remote replica.
+    /// Compare it with the result, not with the replica's head, which advances before its rows are written.
+    fn least_head(&self, group: &Group, consistency: Consistency) -> Pos {
+        match consistency {
+            Consistency::Linearizable => Pos::default(),
+            Consistency::Stale => {
+                let era = self.services().witness.channel_era(group.id);
+                self.0.heads_seen.of(group.id, era)
+            }
+        }
     }
 
     /// Tries the remote replicas in turn. It rejects a head below any that this node has returned, so that
@@ -414,7 +442,7 @@ impl Node {
             Some(head) => head,
             None => {
                 let extent = self.extent(channel, Consistency::Linearizable);
-                match tokio::time::timeout(ATTACH_WAIT, extent).await {
+                match tokio::time::timeout(CONFIRM_WAIT, extent).await {
                     Ok(Ok(extent)) => extent.pos,
                     Ok(Err(_)) | Err(_) => self.extent(channel, Consistency::Stale).await?.pos,
                 }
@@ -443,6 +471,6 @@ async fn local_head(groups: &Groups, group: &GroupHandle) -> Result<Pos, ReadErr
     let replica = group.replica().await?;
     // Messages acknowledged before the socket connected must not appear as new. Without a leader, the local
     // head is the best available.
-    let _ = tokio::time::timeout(ATTACH_WAIT, group.caught_up(Consistency::Linearizable)).await;
+    let _ = tokio::time::timeout(CONFIRM_WAIT, group.caught_up(Consistency::Linearizable)).await;
     Ok(replica.tap.pos())
 }
