@@ -284,6 +284,11 @@ const CASES: &[Case] = &[
         &[P20, P22],
     ),
     (
+        "a stream is interrupted just before its idle limit",
+        |it| interrupt_stream_after(it, 299 * SECOND),
+        &[P20, P22],
+    ),
+    (
         "one wrong clock interrupts a stream",
         |it| interrupt_stream(it, 20, &[HOUR_MS]),
         &[P20, P22],
@@ -450,6 +455,11 @@ const ALLOWED: &[Case] = &[
             let stop = acknowledged(60, Op::Stop { seq: 1 }, pos("1.1"));
             add(it, STREAMING, stop);
         },
+        &[],
+    ),
+    (
+        "a stream is interrupted after five idle minutes",
+        |it| interrupt_stream_after(it, 300 * SECOND),
         &[],
     ),
     (
@@ -705,6 +715,11 @@ fn interrupt_stream(history: &mut History, jumped_at: Nanos, offsets_ms: &[i64])
         jump.clock_offsets_ms = offsets_ms.to_vec();
         history.faults.push(jump);
     }
+    interrupt_stream_after(history, 0);
+}
+
+/// Like [`interrupt_stream`], but no clock jumps, and everything after the post happens `idle` later.
+fn interrupt_stream_after(history: &mut History, idle: Nanos) {
     add(history, STREAMING, created(STREAMING, None));
     let post = Op::Post {
         text: "a".into(),
@@ -713,13 +728,21 @@ fn interrupt_stream(history: &mut History, jumped_at: Nanos, offsets_ms: &[i64])
         streaming: true,
     };
     add(history, STREAMING, acknowledged(10, post, pos("1")));
-    add(history, STREAMING, Event::AppendRejected { seq: 1, at: 40 });
+    let at = idle + 40;
+    add(history, STREAMING, Event::AppendRejected { seq: 1, at });
+    let first_read = history.changes.len();
     let fields = json!({"message": "a", "interrupted": true, "updated": "1.1"});
     let interrupted = [message(1, fields)];
     let mut read = latest("1.1", interrupted.to_vec(), false);
     (read.invoked, read.returned) = (50, 55);
     add(history, STREAMING, Event::Read(read));
     add_finals_at(history, STREAMING, "1.1", &interrupted);
+    for entry in &mut history.changes[first_read..] {
+        if let Event::Read(read) = &mut entry.event {
+            read.invoked += idle;
+            read.returned += idle;
+        }
+    }
 }
 
 fn rename(history: &mut History, invoked: Nanos, name: &str, acknowledged: Option<Nanos>) {

@@ -1,19 +1,16 @@
-//! P22: only its author stops a stream, unless the cluster's time jumps.
+//! P22: only its author stops a stream, unless it is idle for five minutes or the cluster's time jumps.
 //!
-//! The cluster interrupts a stream after five idle minutes, and no episode lasts that long. One wrong clock is
-//! outvoted, but the time may follow two (docs/adr/0029), and so pass a stream's deadline.
+//! One wrong clock is outvoted, but the time may follow two (docs/adr/0029), and so pass a stream's deadline.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Findings;
 use super::expiry::CLOCK_MEMORY;
-use super::model::Channel;
+use super::model::{Channel, STREAM_IDLE_MAX};
 use crate::checker::Property;
 use crate::history::changes::Event;
 use crate::history::{History, Nanos};
-
-const STREAM_IDLE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Returns the period in which the cluster's time may have jumped far enough to interrupt a stream.
 pub(super) fn possible_period(history: &History) -> Option<RangeInclusive<Nanos>> {
@@ -29,7 +26,7 @@ pub(super) fn possible_period(history: &History) -> Option<RangeInclusive<Nanos>
     let (lowest, highest) = offsets.fold((0, 0), |(low, high), it| (low.min(*it), high.max(*it)));
     let largest_jump = Duration::from_millis(i64::abs_diff(highest, lowest));
     let longest_idle = Duration::from_nanos(until.max(last_read(history)));
-    (largest_jump + longest_idle >= STREAM_IDLE_MAX).then_some(began..=until)
+    (largest_jump + longest_idle >= Duration::from_nanos(STREAM_IDLE_MAX)).then_some(began..=until)
 }
 
 fn last_read(history: &History) -> Nanos {

@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::history::Nanos;
 use crate::history::changes::{Connection, Event, Frame, Message, Op, Outcome, Pos, Read, Write};
 
+/// The cluster interrupts a stream that gets no append for this long.
+pub const STREAM_IDLE_MAX: Nanos = 5 * 60 * 1_000_000_000;
+
 pub struct Channel<'h> {
     pub events: Vec<&'h Event>,
     pub id: &'h str,
@@ -35,7 +38,7 @@ pub struct Versions<'h> {
     pub appends: BTreeMap<u64, &'h str>,
     /// The acknowledged replies.
     pub replies: Vec<u64>,
-    /// The earliest time at which a jump of the cluster's time may have interrupted this stream.
+    /// The earliest time at which the cluster may have interrupted this stream.
     interruptible_from: Option<Nanos>,
 }
 
@@ -94,9 +97,11 @@ impl<'h> Channel<'h> {
                 _ => {}
             }
         }
-        if let Some(period) = time_jumps {
-            let all = channel.messages.values_mut().chain(&mut channel.uncertain);
-            all.for_each(|versions| versions.allow_interruption(period));
+        for versions in channel.messages.values_mut().chain(&mut channel.uncertain) {
+            if let Some(period) = time_jumps {
+                versions.allow_interruption(period);
+            }
+            versions.allow_idle_timeout();
         }
         channel.frontier = channel.sightings();
         channel
@@ -236,22 +241,33 @@ impl<'h> Versions<'h> {
                 && step.invoked <= *period.end()
                 && replaced.is_none_or(|at| at >= *period.start());
             let from = step.invoked.max(*period.start());
-            let interruption = is_exposed.then(|| Step {
-                value: Content {
-                    streaming: false,
-                    interrupted: true,
-                    ..step.value.clone()
-                },
-                // The steps must stay sorted by this time.
-                invoked: next.map_or(from, |next| from.min(next.invoked)),
-                acknowledged: None,
-                pos: None,
-            });
+            // The steps must stay sorted by this time.
+            let invoked = next.map_or(from, |next| from.min(next.invoked));
+            let interruption = is_exposed.then(|| step.interrupted_at(invoked));
             if is_exposed {
                 self.interruptible_from.get_or_insert(from);
             }
             self.contents.push(step);
             self.contents.extend(interruption);
+        }
+    }
+
+    /// Adds a possible interruption for each streaming version that may have been current for the whole idle limit.
+    fn allow_idle_timeout(&mut self) {
+        let mut timeouts = Vec::new();
+        let mut replaced = Nanos::MAX;
+        for step in self.contents.iter().rev() {
+            let deadline = step.invoked + STREAM_IDLE_MAX;
+            if step.value.streaming && deadline <= replaced {
+                timeouts.push(step.interrupted_at(deadline));
+            }
+            replaced = step.acknowledged.unwrap_or(replaced);
+        }
+        for timeout in timeouts {
+            let from = timeout.invoked;
+            self.interruptible_from = Some(self.interruptible_from.map_or(from, |it| it.min(from)));
+            let index = self.contents.partition_point(|it| it.invoked <= from);
+            self.contents.insert(index, timeout);
         }
     }
 
@@ -319,6 +335,22 @@ impl<T> Step<T> {
 
     fn is_within(&self, pos: Pos) -> bool {
         self.pos.is_some_and(|own| own <= pos)
+    }
+}
+
+impl Step<Content> {
+    /// Returns the step by which the cluster may have interrupted this version, from `invoked` on.
+    fn interrupted_at(&self, invoked: Nanos) -> Self {
+        Self {
+            value: Content {
+                streaming: false,
+                interrupted: true,
+                ..self.value.clone()
+            },
+            invoked,
+            acknowledged: None,
+            pos: None,
+        }
     }
 }
 
