@@ -289,6 +289,24 @@ const CASES: &[Case] = &[
         &[P20, P22],
     ),
     (
+        "an idle timeout undoes the edit that raced with it",
+        |it| {
+            interrupt_stream_after(it, 300 * SECOND);
+            let edit = Op::Edit {
+                seq: 1,
+                text: Some("b".into()),
+                data: None,
+                keeps_data: true,
+            };
+            add(
+                it,
+                STREAMING,
+                acknowledged(300 * SECOND + 8, edit, pos("1.1")),
+            );
+        },
+        &[P20],
+    ),
+    (
         "one wrong clock interrupts a stream",
         |it| interrupt_stream(it, 20, &[HOUR_MS]),
         &[P20, P22],

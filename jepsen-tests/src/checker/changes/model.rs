@@ -254,20 +254,21 @@ impl<'h> Versions<'h> {
 
     /// Adds a possible interruption for each streaming version that may have been current for the whole idle limit.
     fn allow_idle_timeout(&mut self) {
-        let mut timeouts = Vec::new();
-        let mut replaced = Nanos::MAX;
-        for step in self.contents.iter().rev() {
+        for index in (0..self.contents.len()).rev() {
+            let (step, later) = (&self.contents[index], &self.contents[index + 1..]);
             let deadline = step.invoked + STREAM_IDLE_MAX;
-            if step.value.streaming && deadline <= replaced {
-                timeouts.push(step.interrupted_at(deadline));
+            let replaced = later.iter().find_map(|it| it.acknowledged);
+            if !step.value.streaming || replaced.is_some_and(|at| at < deadline) {
+                continue;
             }
-            replaced = step.acknowledged.unwrap_or(replaced);
-        }
-        for timeout in timeouts {
-            let from = timeout.invoked;
-            self.interruptible_from = Some(self.interruptible_from.map_or(from, |it| it.min(from)));
-            let index = self.contents.partition_point(|it| it.invoked <= from);
-            self.contents.insert(index, timeout);
+            // The steps must stay sorted by time, and the timeout must not outlast the next acknowledged write.
+            let is_earlier = |it: &&Step<_>| it.acknowledged.is_none() && it.invoked <= deadline;
+            let skipped = later.iter().take_while(is_earlier).count();
+            let next = later.get(skipped).map_or(deadline, |it| it.invoked);
+            let timeout = step.interrupted_at(deadline.min(next));
+            self.contents.insert(index + 1 + skipped, timeout);
+            let from = self.interruptible_from.get_or_insert(deadline);
+            *from = deadline.min(*from);
         }
     }
 
