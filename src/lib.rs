@@ -4,7 +4,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `cli` | subcommands |
+//! | `cli` | the command line; `accord_cli` has the client commands |
 //! | `server` | startup and shutdown, listeners, the router and its middleware |
 //! | `api`, `socket` | REST and WebSocket handlers; neither uses the other |
 //! | `ops` | operations that the handlers share, and the node's shared state |
@@ -13,24 +13,21 @@
 //! | `delivery` | fan-out of committed messages to connections |
 //! | `presence` | the users who are connected to a channel, and their display names |
 //! | `agents` | the executor of agent jobs |
-//! | `net` | TLS, client connections, outbound HTTP |
-//! | `config` | `cluster.toml` |
 //! | `telemetry` | logging and counters |
 //! | `parse` | ids, JSON objects and query strings |
 //!
+//! `config` and `net` come from `accord_common`.
 //! Consensus and storage are separate crates, which this one uses only through `accord_raft`.
 
 mod access;
 mod agents;
 mod api;
 pub mod cli;
-mod config;
 mod delivery;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod json;
-mod net;
 mod ops;
 mod parse;
 mod presence;
@@ -38,6 +35,8 @@ mod protocol;
 mod server;
 mod socket;
 mod telemetry;
+
+use accord_common::{config, net};
 
 /// The delivery hot path, exported for `benches/edge` and `tests/costs`. Not a stable API.
 #[doc(hidden)]

@@ -10,7 +10,6 @@ use accord_raft::machine::directory::SetDisplayName;
 use accord_raft::names::Username;
 use tokio::time::Instant;
 
-use super::API_KEY_PREFIX;
 use super::Access;
 use super::Refusal;
 use super::audit::Event;
@@ -21,6 +20,7 @@ use super::rights::Grant;
 use super::rights::Scope;
 use super::token::TokenError;
 use super::trusted::KeyId;
+use crate::config::access::API_KEY_PREFIX;
 use crate::config::access::Level;
 use crate::config::access::Source;
 use crate::config::rights::Right;

@@ -57,9 +57,6 @@ use token::TokenError;
 use token::keyring::Keyring;
 pub use trusted::TrustedKeys;
 
-/// The prefix that distinguishes an API key from a token.
-pub const API_KEY_PREFIX: &str = "acc_";
-
 /// A node's shared access control state.
 pub struct Access {
     /// The settings at startup. `trusted` and `rates` replace the parts that a reload can change.

@@ -11,11 +11,11 @@ use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
 use uuid::Uuid;
 
-use super::command::find_agent;
 use super::question::Line;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::AttemptContext;
+use accord_common::command::find_agent;
 
 /// The number of a channel's messages that one scan looks at, and the size of its later pages.
 const SCANNED_MAX: u64 = 1_000;

@@ -25,7 +25,6 @@
 mod away;
 mod builtin;
 pub mod claim;
-pub mod command;
 pub mod counters;
 pub mod defined;
 pub mod delta;
@@ -50,6 +49,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::Mutex;
 
+use accord_common::command;
 use accord_raft::machine::directory::agents::Call;
 use tokio::sync::Semaphore;
 

@@ -5,11 +5,11 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
-use super::command;
 use super::question::AgentInput;
 use super::question::Line;
 use super::window;
 use crate::config::agents::ContextConfig;
+use accord_common::command;
 
 pub struct RequestBody<'a> {
     pub question: &'a AgentInput,

@@ -18,12 +18,12 @@ use futures_util::stream;
 use super::extract::Json;
 use super::json_of;
 use crate::ops::app::App;
-use crate::protocol::backup::Begun;
-use crate::protocol::backup::FinishRequest;
-use crate::protocol::backup::Group;
-use crate::protocol::backup::ReadRequest;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
+use accord_common::backup::Begun;
+use accord_common::backup::FinishRequest;
+use accord_common::backup::Group;
+use accord_common::backup::ReadRequest;
 
 pub async fn begin(State(app): State<Arc<App>>) -> Result<Response, Problem> {
     let begun = app.node.begin_backup().await.map_err(problem)?;

@@ -5,12 +5,12 @@ use std::io::Write as _;
 use std::path::Path;
 
 use super::init;
-use super::target::FoundConfig;
-use super::target::NodeChoice;
 use crate::config::Config;
 use crate::config::Overrides;
 use crate::server::check;
 use crate::telemetry::logging;
+use accord_cli::target::FoundConfig;
+use accord_cli::target::NodeChoice;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {

@@ -2,10 +2,7 @@
 
 mod bench;
 mod check;
-mod client;
-mod confirm;
 mod credentials;
-mod data_owner;
 mod dev;
 mod init;
 mod members;
@@ -13,7 +10,6 @@ mod probe;
 mod recover;
 mod rejoin;
 mod serve;
-mod target;
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -67,7 +63,7 @@ enum Command {
     /// node's number to kill it (SIGKILL) or restart it, s to show the status, and q to quit.
     Dev(dev::Options),
     #[command(flatten)]
-    Client(client::Command),
+    Client(accord_cli::Command),
     /// Benchmark a cluster: throughput, latency and cost per message.
     ///
     /// Sends messages over plain WebSockets on all nodes. Exits with status 1 if any socket sees a missing,
@@ -113,7 +109,7 @@ pub fn run() -> ExitCode {
         Command::Rejoin(options) => rejoin::run(&options),
         Command::Recover(options) => recover::run(&options),
         Command::Dev(options) => run_dev(options),
-        Command::Client(command) => return client::run(command),
+        Command::Client(command) => return accord_cli::run(command),
         Command::Bench(options) => run_bench(*options),
         Command::Init(options) => init::run(&options),
         Command::Check(options) => check::run(&options),

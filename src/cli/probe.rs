@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use accord_cli::secrets::token_from_environment;
 use bytes::Bytes;
 use reqwest::Method;
 
@@ -13,9 +14,6 @@ use crate::config::rights::Right;
 use crate::net::outbound;
 use crate::net::tls;
 
-/// The environment variable with the token or API key. There is no flag for it, because all users of a
-/// machine can read command lines.
-pub const TOKEN_VARIABLE: &str = "ACCORD_TOKEN";
 /// A running node responds immediately, so the timeout is short.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than a node waits for a leader.
@@ -27,12 +25,6 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// The user of a signed token. It must differ from the built-in agent's name, which `auth.reserve_names` reserves.
 const TOKEN_USER: &str = "accord-repair";
-
-/// Returns the token without surrounding white space, such as the final line break of a secret file.
-pub fn token_from_environment() -> Option<String> {
-    let token = std::env::var(TOKEN_VARIABLE).ok()?;
-    Some(token.trim().to_owned()).filter(|token| !token.is_empty())
-}
 
 /// Returns whether a server accepted the connection, but the TLS handshake failed.
 pub fn is_tls_mismatch(error: &io::Error) -> bool {

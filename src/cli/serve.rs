@@ -11,7 +11,6 @@ use tokio::signal::unix::signal;
 
 use super::init;
 use super::rejoin::automatic;
-use super::target::Target;
 use crate::config::source::LoadedConfig;
 use crate::server;
 use crate::server::ServeError;
@@ -19,6 +18,7 @@ use crate::server::Signals;
 use crate::server::Stopped;
 use crate::telemetry::logging;
 use crate::telemetry::logging::LogFormat;
+use accord_cli::target::Target;
 
 /// The exit code of a node that the cluster has removed. A supervisor should not restart it.
 pub const EXIT_CODE_REMOVED: u8 = 69;

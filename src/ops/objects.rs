@@ -29,10 +29,10 @@ use super::quota;
 use super::quota::LIMIT_MAX;
 use super::server_members;
 use crate::access::Caller;
-use crate::parse::data::parse_data;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::Subject;
+use accord_common::data::parse_data;
 
 /// The fields of an update as the client sent them. `None` is an absent field, and `Some(None)` is `null`.
 #[derive(Debug, Deserialize)]

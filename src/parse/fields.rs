@@ -4,9 +4,9 @@ use serde::Deserialize;
 use serde::Deserializer;
 use serde_json::value::RawValue;
 
-use crate::parse::data::DataError;
-use crate::parse::data::parse_data;
-use crate::parse::data::parse_value;
+use accord_common::data::DataError;
+use accord_common::data::parse_data;
+use accord_common::data::parse_value;
 
 /// The optional fields of a post.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,5 @@
 //! Parses the ids and JSON objects in requests, frames and tokens.
 
-pub mod data;
 pub mod fields;
 pub mod query;
 pub mod restriction;

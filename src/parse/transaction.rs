@@ -10,8 +10,8 @@ use uuid::Uuid;
 
 use super::fields::{PostExtras, optional_data};
 use super::unused::WithUnused;
-use crate::parse::data::parse_value;
 use crate::parse::parse_id;
+use accord_common::data::parse_value;
 
 #[derive(Debug, Deserialize)]
 pub struct TransactionFields {

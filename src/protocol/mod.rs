@@ -2,7 +2,6 @@
 //!
 //! The JSON form of a message is in `delivery::encode`, which encodes it once for all connections.
 
-pub mod backup;
 pub mod channel;
 pub mod close;
 pub mod era;

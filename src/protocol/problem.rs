@@ -37,8 +37,8 @@ use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
 use crate::access::token::TokenError;
 use crate::delivery::Gap;
-use crate::parse::data::DataError;
 use crate::parse::query::QueryError;
+use accord_common::data::DataError;
 
 /// The usual `Retry-After` delay: about the duration of an election.
 const RETRY_AFTER_S: u16 = 1;

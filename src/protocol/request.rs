@@ -9,7 +9,6 @@ use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::resume::Resume;
-use crate::parse::data::DataError;
 use crate::parse::fields::Action;
 use crate::parse::fields::AppendFields;
 use crate::parse::fields::ChangeRequest;
@@ -22,6 +21,7 @@ use crate::parse::parse_id;
 use crate::parse::restriction::{Misplaced, Place, Restriction};
 use crate::parse::transaction::{TransactionFields, TransactionRequest};
 use crate::parse::unused::{Unused, WithUnused};
+use accord_common::data::DataError;
 
 /// The maximum length of an era, which a pending join or mark keeps in memory. Valid eras are much shorter.
 const ERA_BYTES_MAX: usize = 128;

@@ -58,6 +58,7 @@ use crate::config::Limits;
 use crate::config::error::ConfigError;
 use crate::config::memory::MemoryLimits;
 use crate::config::source::LoadedConfig;
+use crate::config::supervisor::READY;
 use crate::config::supervisor::Supervisor;
 use crate::delivery::History;
 use crate::delivery::Hub;
@@ -83,9 +84,6 @@ use crate::server::notify::Notifier;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::logging;
 
-/// The line that a node writes to standard output to tell its supervisor that it is ready. Probing the port
-/// would be unreliable, because another program may be listening on it.
-pub const READY: &str = "ready";
 /// The deadline for the whole shutdown, measured from the signal.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// The timeout for transferring leadership.

@@ -1,28 +1,38 @@
-//! Checks that each folder of `src/` and of `raft/cluster/src/` uses only the layers below it.
+//! Checks that each folder of the largest crates uses only the layers below it.
 
 use crate::TextFile;
 use crate::circles::imports;
 
 /// The sentence of `docs/architecture.md`.
 pub const STATEMENT: &str =
-    "A folder of `src/` or of `raft/cluster/src/` uses only the layers below it.";
+    "A folder of `src/`, `common`, `raft/cluster` or `raft/groups` uses only the layers below it.";
 
 /// Layers from top to bottom. Folders of one layer may not use each other.
 type Layers = &'static [&'static [&'static str]];
 
-pub const CRATES: [(&str, Layers); 2] = [("src/", NODE), ("raft/cluster/src/", CLUSTER)];
+pub const CRATES: [(&str, Layers); 4] = [
+    ("src/", NODE),
+    ("common/src/", COMMON),
+    ("raft/cluster/src/", CLUSTER),
+    ("raft/groups/src/", GROUPS),
+];
 
 const CLUSTER: Layers = &[
     &["fuzzing", "sim"],
     &["node"],
     &["offline"],
     &["controllers"],
+];
+
+const GROUPS: Layers = &[
     &["groups"],
     &["witness"],
     &["context"],
     &["health", "roster", "rpc"],
     &["api", "budget", "fair", "planted", "planted_membership"],
 ];
+
+const COMMON: Layers = &[&["command", "net"], &["backup", "config", "data"]];
 
 const NODE: Layers = &[
     &["main", "fuzzing"],
@@ -35,8 +45,6 @@ const NODE: Layers = &[
     &["delivery"],
     &["presence"],
     &["agents"],
-    &["net"],
-    &["config"],
     &["telemetry"],
     &["parse", "json"],
 ];

@@ -136,13 +136,17 @@ const RULES: &[Rule] = &[
         statement: "`storage` knows nothing of Raft's implementation, channels or messages.",
         words: &[
             "accord_raft",
+            "accord_raft_groups",
             "accord_consensus",
             "accord_machine",
             "openraft",
         ],
         packages: &[
             "accord",
+            "accord-cli",
+            "accord-common",
             "accord-raft",
+            "accord-raft-groups",
             "accord-consensus",
             "accord-machine",
             "openraft",
@@ -153,7 +157,12 @@ const RULES: &[Rule] = &[
     Rule {
         statement: "`types`, `runtime`, `transport` and `machine` build without RocksDB.",
         words: &[],
-        packages: &["accord-storage", "accord-consensus", "accord-raft"],
+        packages: &[
+            "accord-storage",
+            "accord-consensus",
+            "accord-raft",
+            "accord-raft-groups",
+        ],
         forbidden_in: |path| {
             [
                 "types/",
@@ -169,7 +178,7 @@ const RULES: &[Rule] = &[
     Rule {
         statement: "`raft` knows nothing of the node.",
         words: &[],
-        packages: &["accord"],
+        packages: &["accord", "accord-cli", "accord-common"],
         forbidden_in: |path| path.starts_with("raft/"),
         tests_too: true,
     },
@@ -185,10 +194,18 @@ const RULES: &[Rule] = &[
     },
     Rule {
         statement: "`jepsen-tests` knows the product only by its sockets.",
-        words: &["accord_raft", "accord_machine", "accord_storage"],
+        words: &[
+            "accord_raft",
+            "accord_raft_groups",
+            "accord_machine",
+            "accord_storage",
+        ],
         packages: &[
             "accord",
+            "accord-cli",
+            "accord-common",
             "accord-raft",
+            "accord-raft-groups",
             "accord-machine",
             "accord-storage",
             "accord-os",
@@ -200,7 +217,10 @@ const RULES: &[Rule] = &[
         statement: "`benches/load` links nothing of `raft` or `storage`.",
         words: &[],
         packages: &[
+            "accord-cli",
+            "accord-common",
             "accord-raft",
+            "accord-raft-groups",
             "accord-consensus",
             "accord-machine",
             "accord-runtime",
@@ -249,7 +269,7 @@ const CIRCLES: &str = "No import cycle in `src/` or `raft/` spans two folders of
 const LINTS: &str = "Every crate inherits the workspace's lints.";
 
 const FOLDER_CIRCLES: &str =
-    "In `raft/cluster`, no folder at any depth is part of an import cycle.";
+    "In `raft/cluster` and `raft/groups`, no folder at any depth is part of an import cycle.";
 /// The sentence about planted bugs; it is checked by [`planted_violations`].
 const PLANTED: &str = "A planted bug is compiled only with the feature `planted-bugs`.";
 /// Stands on the line before whatever has to do with one.
@@ -281,7 +301,14 @@ fn the_tree_keeps_its_invariants() {
 #[test]
 fn features_are_layers() {
     let tree = read_tree(Path::new(env!("CARGO_MANIFEST_DIR")));
-    let raft = ["runtime", "machine", "transport", "consensus", "cluster"];
+    let raft = [
+        "runtime",
+        "machine",
+        "transport",
+        "consensus",
+        "groups",
+        "cluster",
+    ];
     let raft = raft.map(|part| format!("raft/{part}/src/"));
     for source in raft.into_iter().chain(["src/".to_owned()]) {
         assert!(tree.iter().any(|file| file.path.starts_with(&source)));
@@ -304,10 +331,12 @@ fn dependencies_point_down() {
 }
 
 #[test]
-fn no_folder_of_the_cluster_crate_is_in_a_cycle() {
+fn no_folder_of_the_cluster_crates_is_in_a_cycle() {
     let tree = read_tree(Path::new(env!("CARGO_MANIFEST_DIR")));
-    let circles = circles::of_folders(&tree, "raft/cluster/src/");
-    assert!(circles.is_empty(), "{FOLDER_CIRCLES} {circles:?}");
+    for source in ["raft/cluster/src/", "raft/groups/src/"] {
+        let circles = circles::of_folders(&tree, source);
+        assert!(circles.is_empty(), "{FOLDER_CIRCLES} {circles:?}");
+    }
 }
 
 #[test]

@@ -186,7 +186,7 @@ async fn roll_back_data(cluster: &Cluster, node: u64, channel: &ChannelRef) {
 /// Returns the names of all vital tasks.
 fn tasks() -> BTreeSet<String> {
     let mut tasks = BTreeSet::new();
-    for folder in ["src", "raft", "storage/src"] {
+    for folder in ["src", "common", "raft", "storage/src"] {
         read(
             &Path::new(env!("CARGO_MANIFEST_DIR")).join(folder),
             &mut tasks,

@@ -8,39 +8,26 @@
 //! node          the facade for this process's clients, and the tables of peer requests and controllers
 //! offline       commands on a stopped node's data: restore, rejoin, recover
 //! controllers   background work
-//! groups        the open groups: lanes, replicas, elections, feeds, and the handlers of requests to replicas
-//! witness       checks of the peers' disks, eras and feature levels
-//! context       the options, store and state that all of the above share
-//! health        clocks, disk space, vitals     roster   the nodes and their links     rpc   peer requests
-//! api           the public types               fair     the shares of servers and users in a pool
 //! ```
-//! A folder uses only those below it. A group does not depend on other groups, elections or hibernation; it reaches
-//! them only through the trait in `groups/group/host.rs`.
+//! A folder uses only those below it, and the modules of `accord_raft_groups`.
 
-mod api;
-mod budget;
-mod context;
 mod controllers;
-mod fair;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
-mod groups;
-mod health;
 mod node;
 mod offline;
-#[cfg(feature = "planted-bugs")]
-pub mod planted;
-#[cfg(feature = "sim")]
-mod planted_membership;
-mod roster;
-mod rpc;
 #[cfg(feature = "sim")]
 pub mod sim;
-mod witness;
+
+#[cfg(feature = "sim")]
+use accord_raft_groups::planted_membership;
+use accord_raft_groups::{api, budget, context, fair, groups, health, roster, rpc, witness};
 
 pub use accord_machine as machine;
 pub use accord_machine::names;
+#[cfg(feature = "planted-bugs")]
+pub use accord_raft_groups::planted;
 pub use accord_runtime::Beat;
 pub use accord_runtime::lock::lock;
 pub use accord_runtime::pause;

@@ -8,10 +8,10 @@ mod summary;
 
 use std::fmt::Write as _;
 
-use super::command;
 use super::question::AgentInput;
 use super::question::Line;
 use crate::config::agents::AgentConfig;
+use accord_common::command;
 use roll::Dice;
 
 /// The default number of messages for `/summary`.

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-use super::super::command;
 use super::super::question::Line;
+use accord_common::command;
 
 /// The maximum number of sentences in a summary.
 const SENTENCES_MAX: usize = 5;

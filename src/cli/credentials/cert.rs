@@ -25,7 +25,6 @@ use tokio_rustls::rustls::pki_types::UnixTime;
 use super::PRIVATE;
 use super::PUBLIC;
 use super::write;
-use crate::cli::target::ConfigFile;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
 use crate::config::node::host_of;
@@ -34,6 +33,7 @@ use crate::config::path;
 use crate::config::read;
 use crate::net::tls::certificates;
 use crate::telemetry::logging;
+use accord_cli::target::ConfigFile;
 
 /// P-256. Every handshake needs a signature, and ring signs many times faster with P-256 than with P-384.
 const CURVE: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;

@@ -8,7 +8,7 @@ use data_encoding::HEXLOWER;
 use sha2::Digest as _;
 use sha2::Sha256;
 
-use crate::access::API_KEY_PREFIX;
+use crate::config::access::API_KEY_PREFIX;
 use crate::config::rights::Right;
 
 #[derive(Debug, clap::Subcommand)]
@@ -30,7 +30,7 @@ pub enum Command {
 pub fn run(Command::New { name, allow }: Command) -> Result<(), Box<dyn Error>> {
     let name = toml::Value::from(Username::parse(name)?.as_str());
     let allow = toml::Value::try_from(allow)?;
-    let key = format!("{API_KEY_PREFIX}{}", super::random_secret()?);
+    let key = format!("{API_KEY_PREFIX}{}", accord_cli::secrets::random_secret()?);
     let sha256 = HEXLOWER.encode(&Sha256::digest(&key));
     Ok(writeln!(
         std::io::stdout(),

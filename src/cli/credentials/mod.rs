@@ -10,20 +10,9 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use data_encoding::BASE64URL_NOPAD;
-use ring::rand::SystemRandom;
-
 /// File modes for secret and public files.
 pub const PRIVATE: u32 = 0o600;
 pub const PUBLIC: u32 = 0o644;
-
-/// Returns 256 cryptographically random bits, encoded as base64url.
-pub fn random_secret() -> io::Result<String> {
-    let bytes = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
-    let bytes =
-        bytes.map_err(|_| io::Error::other("the system's random number generator failed"))?;
-    Ok(BASE64URL_NOPAD.encode(&bytes.expose()))
-}
 
 /// Writes a file atomically, because a running node may be reading it.
 pub fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {

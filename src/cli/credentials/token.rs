@@ -18,12 +18,12 @@ use crate::access::token;
 use crate::access::token::keyring::read_secret;
 use crate::cli::dev::layout;
 use crate::cli::init;
-use crate::cli::target::DEV_CONFIG;
-use crate::cli::target::FoundConfig;
 use crate::config::Config;
 use crate::config::access::Auth;
 use crate::config::rights::Right;
 use crate::telemetry::logging;
+use accord_cli::target::DEV_CONFIG;
+use accord_cli::target::FoundConfig;
 
 const NO_SECRET: &str = "there is no secret to sign with: set hmac_secret_file = \"token.secret\" under [auth], and this command will create the file";
 
@@ -99,7 +99,11 @@ fn prepare(path: &Path, user: &Username) -> Result<Auth, Box<dyn Error>> {
     let secret = auth.hmac_secret_file.as_ref().ok_or_else(no_secret)?;
     let is_new = !secret.try_exists()?;
     if is_new {
-        super::write(secret, &(super::random_secret()? + "\n"), super::PRIVATE)?;
+        super::write(
+            secret,
+            &(accord_cli::secrets::random_secret()? + "\n"),
+            super::PRIVATE,
+        )?;
     }
     // The secret must exist first, because a node does not start without it.
     if let Some(text) = edited {

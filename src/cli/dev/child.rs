@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use super::Event;
 use crate::config::node::NodeConfig;
 use crate::config::supervisor;
+use crate::config::supervisor::READY;
 use crate::config::supervisor::SupervisorCommand;
-use crate::server::READY;
 
 /// Per-node overrides. Children do not inherit them, because every node would get the same value.
 const NOT_INHERITED: [&str; 7] = [

@@ -11,7 +11,6 @@
 //! SIGHUP stops the cluster only if the terminal has been closed.
 
 pub mod child;
-pub mod hangup;
 mod keys;
 pub mod layout;
 mod ports;

@@ -162,7 +162,7 @@ fn write_all(
     private.create(dir)?;
     let authority = cert::authority(dir)?;
     let ca = fs::read_to_string(dir.join("ca.pem"))?;
-    let secret = credentials::random_secret()? + "\n";
+    let secret = accord_cli::secrets::random_secret()? + "\n";
     for (host, node) in hosts.iter().zip(&config.nodes) {
         let folder = dir.join(host.folder());
         private.create(&folder)?;

@@ -22,18 +22,18 @@ use accord_raft::pause;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::cli::confirm::confirm;
-use crate::cli::data_owner;
 use crate::cli::members;
 use crate::cli::probe::Probe;
 use crate::cli::rejoin::consult;
-use crate::cli::target::Target;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
 use crate::net::tls::Tls;
 use crate::server::listen::address;
 use crate::telemetry::logging;
 use crate::telemetry::logging::LogFormat;
+use accord_cli::confirm::confirm;
+use accord_cli::data_owner;
+use accord_cli::target::Target;
 
 /// The timeout for the other nodes to connect, and later to store the repair.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -52,7 +52,8 @@ pub fn run(target: &Target, yes: bool) -> Result<(), Box<dyn Error>> {
     }
     // Log errors, in case the node has to exit. Silence the recovery module: on a rejoining node it would
     // recommend this same command.
-    let filter = "error,accord_raft::groups::recovery=off,accord_raft::controllers::recovery=off";
+    let filter =
+        "error,accord_raft_groups::groups::recovery=off,accord_raft::controllers::recovery=off";
     logging::start(LogFormat::Human, Some(filter))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()

@@ -12,14 +12,14 @@ use accord_raft::RecoverOptions;
 use accord_raft::Recoverable;
 use accord_raft::Roster;
 
-use super::confirm::confirm;
-use super::data_owner;
 use super::members;
 use super::members::Contact;
 use super::probe::Probe;
 use super::probe::is_tls_mismatch;
-use super::target::Target;
 use crate::config::Config;
+use accord_cli::confirm::confirm;
+use accord_cli::data_owner;
+use accord_cli::target::Target;
 
 #[derive(Debug, clap::Args)]
 pub struct Options {

@@ -18,14 +18,14 @@ use accord_raft::finish_rejoin;
 use accord_raft::holdings;
 use accord_raft::rejoin;
 
-use super::data_owner;
 use super::members;
 use super::members::Contact;
 use super::probe::Probe;
-use super::probe::TOKEN_VARIABLE;
-use super::target::Target;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
+use accord_cli::data_owner;
+use accord_cli::secrets::TOKEN_VARIABLE;
+use accord_cli::target::Target;
 use consult::Coverage;
 
 #[derive(Debug, clap::Args)]

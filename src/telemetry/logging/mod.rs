@@ -57,6 +57,12 @@ const NESTED: [(&str, &[&str]); 4] = [
     ("offline", &["restore"]),
     ("rpc", &["query"]),
 ];
+/// Crates, each with the crate that had its modules in earlier releases, and those of them that log.
+#[rustfmt::skip]
+const SPLIT: [(&str, &str, &[&str]); 2] = [
+    ("accord_raft_groups", "accord_raft", &["groups", "roster", "rpc", "witness"]),
+    ("accord_common", "accord", &["net"]),
+];
 /// The time that an exiting process waits for its log to drain. The shutdown deadline leaves half a second.
 const FINAL_FLUSH_MAX: Duration = Duration::from_millis(400);
 /// The time that a panic waits for the log to drain. It is short, because most panics do not end the process
@@ -134,8 +140,19 @@ fn with_parts(filter: &str) -> String {
             .extend(folders.map(|(folder, _)| format!("accord_raft::{folder}::{path}={level}")));
     }
     // The original directives come last, so an explicit one for a crate wins.
-    directives.push(filter.to_owned());
-    directives.join(",")
+    directives.extend(filter.split(',').map(str::to_owned));
+    let split = directives.iter().filter_map(|it| in_split_crate(it.trim()));
+    [split.collect(), directives].concat().join(",")
+}
+
+/// Rewrites a directive for a module that is in another crate now.
+fn in_split_crate(directive: &str) -> Option<String> {
+    let (named, path) = directive.split_once("::")?;
+    let module = path.split([':', '=', '[']).next()?;
+    let (present, ..) = SPLIT
+        .iter()
+        .find(|(_, former, modules)| *former == named && modules.contains(&module))?;
+    Some(format!("{present}::{path}"))
 }
 
 /// Returns whether `NO_COLOR` is set to a non-empty value.
@@ -238,11 +255,16 @@ mod tests {
         check("accord_raft::node=trace", "accord_raft::node=trace");
         check(
             "accord_raft::recovery=off",
-            "accord_raft::controllers::recovery=off,accord_raft::groups::recovery=off,accord_raft::recovery=off",
+            "accord_raft_groups::groups::recovery=off,\
+             accord_raft::controllers::recovery=off,accord_raft::groups::recovery=off,accord_raft::recovery=off",
         );
         check(
             "accord::tls=debug",
-            "accord::net::tls=debug,accord::tls=debug",
+            "accord_common::net::tls=debug,accord::net::tls=debug,accord::tls=debug",
+        );
+        check(
+            "accord_raft::rpc",
+            "accord_raft_groups::rpc,accord_raft::rpc",
         );
     }
 }

@@ -32,6 +32,8 @@ pub(crate) mod state;
 mod state_hash;
 mod status;
 mod subscriptions;
+#[cfg(test)]
+mod tests;
 mod usage;
 pub(crate) mod users;
 mod work;

@@ -1,0 +1,211 @@
+//! `accord status` and `accord cluster status`: combine the nodes' views of the cluster into one table.
+
+use futures_util::future::join_all;
+use serde::Serialize;
+use serde::de::IgnoredAny;
+
+use super::counted;
+use super::or_dash;
+use super::view::Groups;
+use super::view::Member;
+use super::view::Scrubs;
+use super::view::View;
+use crate::error::Error;
+use crate::http::Node;
+use crate::http::Request;
+use crate::nodes::Nodes;
+use crate::nodes::none_reachable;
+use crate::output::Output;
+use crate::output::note;
+use crate::output::printable;
+use crate::output::table;
+
+struct Answer {
+    view: View,
+    is_ready: bool,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    cluster: &'a str,
+    health: &'static str,
+    directory_leader: Option<u64>,
+    replication: Option<u64>,
+    moves_pending: Option<u64>,
+    #[serde(flatten)]
+    scrubs: Option<Scrubs>,
+    nodes: Vec<Row<'a>>,
+    problems: Vec<&'a String>,
+}
+
+/// A row of the table. `ready` and `groups` are known only for nodes that responded.
+#[derive(Serialize)]
+struct Row<'a> {
+    #[serde(flatten)]
+    member: &'a Member,
+    ready: Option<bool>,
+    groups: Option<Groups>,
+}
+
+pub async fn run(nodes: &Nodes, output: Output) -> Result<(), Error> {
+    show(nodes, output, |report| report.node_table()).await
+}
+
+pub async fn with_membership(nodes: &Nodes, output: Output) -> Result<(), Error> {
+    show(nodes, output, |report| report.membership_table()).await
+}
+
+async fn show(nodes: &Nodes, output: Output, body: fn(&Report<'_>) -> String) -> Result<(), Error> {
+    let answers = fetch_answers(nodes).await?;
+    // Prefer a ready node: a partitioned one reports all others as down.
+    let ready = answers.iter().find(|answer| answer.is_ready);
+    let best = &ready.unwrap_or(&answers[0]).view;
+    let problems: Vec<_> = answers.iter().flat_map(|it| &it.view.problems).collect();
+    let (health, verdict) = if ready.is_none() {
+        (
+            "unavailable",
+            Err(Error::Unavailable("no node is ready".to_owned())),
+        )
+    } else if problems.is_empty() && best.nodes.iter().all(|member| member.up) {
+        ("healthy", Ok(()))
+    } else {
+        ("degraded", Err(Error::Degraded))
+    };
+    let rows = best.nodes.iter().map(|member| {
+        let own = answers.iter().find(|it| it.view.node == member.id);
+        Row {
+            member,
+            ready: own.map(|answer| answer.is_ready),
+            groups: own.map(|answer| answer.view.groups),
+        }
+    });
+    let report = Report {
+        cluster: &best.cluster,
+        health,
+        directory_leader: best.directory.leader,
+        replication: best.replication,
+        moves_pending: best.moves_pending,
+        scrubs: best.scrubs,
+        nodes: rows.collect(),
+        problems,
+    };
+    let printed = output.print(&report, || report.to_text(&body(&report)));
+    verdict.and(printed)
+}
+
+/// Returns at least one answer. Does not retry, because the command reports the current state.
+async fn fetch_answers(nodes: &Nodes) -> Result<Vec<Answer>, Error> {
+    let responses = join_all(nodes.all().iter().map(fetch_answer)).await;
+    let mut answers = Vec::new();
+    let mut failure = none_reachable();
+    for (node, response) in nodes.all().iter().zip(responses) {
+        match response {
+            Ok(answer) => answers.push(answer),
+            Err(error) if matches!(error.status(), Some(401 | 403)) => return Err(error),
+            Err(error) => {
+                note(&format!("{}: {error}", node.url));
+                if !matches!(error, Error::Unreachable(_)) {
+                    failure = Error::Unavailable("no node reported its status".to_owned());
+                }
+            }
+        }
+    }
+    if answers.is_empty() {
+        Err(failure)
+    } else {
+        Ok(answers)
+    }
+}
+
+async fn fetch_answer(node: &Node) -> Result<Answer, Error> {
+    let mut view: View = node.fetch(&View::request()).await?.into_body();
+    // The texts say "this node", so add its id.
+    for problem in &mut view.problems {
+        *problem = format!("node {}: {problem}", view.node);
+    }
+    let readiness = node.fetch::<IgnoredAny>(&Request::get("readyz")).await;
+    if let Err(error) = &readiness {
+        let problem = format!("node {} is not ready: {error}", view.node);
+        view.problems.push(problem);
+    }
+    let is_ready = readiness.is_ok();
+    Ok(Answer { view, is_ready })
+}
+
+impl Report<'_> {
+    fn node_table(&self) -> String {
+        let header = [
+            "NODE",
+            "STATE",
+            "ADDRESS",
+            "GROUPS AWAKE",
+            "LEADING",
+            "ZONE",
+        ];
+        table(header, self.nodes.iter().map(Row::cells))
+    }
+
+    fn membership_table(&self) -> String {
+        let header = [
+            "NODE", "STATE", "HEALTH", "ADDRESS", "REPLICAS", "LEADING", "ZONE",
+        ];
+        let rows = self.nodes.iter().map(|row| {
+            let [id, health, address, _, leading, zone] = row.cells();
+            let (state, replicas) = (
+                or_dash(row.member.state.as_ref()),
+                or_dash(row.member.replicas),
+            );
+            [id, state, health, address, replicas, leading, zone]
+        });
+        let mut text = table(header, rows);
+        if let Some((replicas, pending)) = self.replication.zip(self.moves_pending) {
+            let (replicas, moves) = (counted(replicas, "replica"), counted(pending, "move"));
+            text += &format!("\n\n{replicas} of each channel, {moves} pending.");
+        }
+        text
+    }
+
+    fn to_text(&self, nodes: &str) -> String {
+        let mut text = format!(
+            "Cluster \"{}\" is {}.\n\n{nodes}",
+            printable(self.cluster),
+            self.health
+        );
+        if let Some(scrubs) = self.scrubs {
+            let members = self.nodes.iter().map(|row| row.member);
+            text += &format!("\n\n{}", super::scrub::summary(scrubs, members));
+        }
+        if !self.problems.is_empty() {
+            text.push_str("\n\nProblems:");
+            text.extend(
+                self.problems
+                    .iter()
+                    .map(|problem| format!("\n- {}", printable(problem))),
+            );
+        }
+        text
+    }
+}
+
+impl Row<'_> {
+    fn cells(&self) -> [String; 6] {
+        let state = match (self.ready, self.member.up) {
+            (Some(true), _) => "ready",
+            (Some(false), _) => "not ready",
+            (None, true) => "up",
+            (None, false) => match self.member.replacement.as_deref() {
+                Some("moving") => "down, being replaced",
+                Some("done") => "down, replaced",
+                _ => "down",
+            },
+        };
+        [
+            self.member.id.to_string(),
+            state.to_owned(),
+            or_dash(self.member.api.as_ref()),
+            or_dash(self.groups.map(|groups| groups.open)),
+            or_dash(self.groups.map(|groups| groups.leading)),
+            or_dash(self.member.zone.as_ref()),
+        ]
+    }
+}

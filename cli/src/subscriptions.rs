@@ -1,0 +1,162 @@
+//! `accord subscriptions`: lists, creates and deletes durable subscriptions.
+
+use std::time::Duration;
+
+use hyper::http::Method;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+use serde_json::json;
+
+use super::Arguments;
+use super::directory::List;
+use super::error::Error;
+use super::http::Request;
+use super::nodes::Nodes;
+use super::output::Output;
+use super::output::table;
+use accord_common::config::push::check_name;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// List the subscriptions of the cluster or of a server, with their lag.
+    List(Arguments<ScopeOption>),
+    /// Create a subscription, or replace the types, --direct and --endpoint of an existing one.
+    Create(Arguments<CreateOptions>),
+    /// Delete a subscription and its progress.
+    Delete(Arguments<NameOptions>),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ScopeOption {
+    /// The server's name or id; without it, the scope is the whole cluster
+    #[arg(long)]
+    server: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct NameOptions {
+    /// The subscription's name
+    #[arg(value_parser = parse_name)]
+    name: String,
+    #[command(flatten)]
+    scope: ScopeOption,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct CreateOptions {
+    #[command(flatten)]
+    named: NameOptions,
+    /// Deliver new events (the default), or all retained history too
+    #[arg(long, value_parser = ["now", "start"])]
+    from: Option<String>,
+    /// Deliver only these types of event, such as message,edited
+    #[arg(long, value_name = "TYPE", value_delimiter = ',')]
+    types: Option<Vec<String>>,
+    /// Include direct conversations
+    #[arg(long)]
+    direct: bool,
+    /// Push the events to this endpoint of cluster.toml
+    #[arg(long, value_name = "NAME")]
+    endpoint: Option<String>,
+}
+
+#[derive(Deserialize)]
+pub struct Subscription {
+    name: String,
+    from: String,
+    types: Option<Vec<String>>,
+    direct: bool,
+    endpoint: Option<String>,
+    pub channels_behind: u64,
+    oldest_pending_ms: u64,
+    pub complete: bool,
+    last_error: Option<String>,
+}
+
+pub fn run(command: Command) -> Result<(), Error> {
+    match command {
+        Command::List(arguments) => arguments.execute(list),
+        Command::Create(arguments) => arguments.execute(create),
+        Command::Delete(arguments) => arguments.execute(delete),
+    }
+}
+
+/// Returns the path of the subscriptions of a server or of the cluster.
+pub async fn path_of(nodes: &Nodes, server: Option<&str>) -> Result<String, Error> {
+    let Some(server) = server else {
+        return Ok("api/subscriptions".to_owned());
+    };
+    let id = List::Servers.resolve(nodes, server).await?;
+    Ok(format!("{}/{id}/subscriptions", List::Servers.path()))
+}
+
+pub fn parse_name(name: &str) -> Result<String, String> {
+    check_name(name).map(|()| name.to_owned())
+}
+
+impl NameOptions {
+    async fn path(&self, nodes: &Nodes) -> Result<String, Error> {
+        let list = path_of(nodes, self.scope.server.as_deref()).await?;
+        Ok(format!("{list}/{}", self.name))
+    }
+}
+
+async fn list(nodes: &Nodes, output: Output, scope: ScopeOption) -> Result<(), Error> {
+    let request = Request::get(path_of(nodes, scope.server.as_deref()).await?);
+    let found = nodes.fetch::<Value>(&request).await?.into_body();
+    let all = Vec::<Subscription>::deserialize(&found)?;
+    let header = [
+        "NAME", "FROM", "TYPES", "DIRECT", "BEHIND", "OLDEST", "DELIVERY",
+    ];
+    output.print(&found, || table(header, all.into_iter().map(row)))
+}
+
+fn row(it: Subscription) -> [String; 7] {
+    let oldest = humantime::format_duration(Duration::from_secs(it.oldest_pending_ms / 1_000));
+    let delivery = match (it.endpoint, it.last_error) {
+        (None, _) => "pull".to_owned(),
+        (Some(endpoint), None) => format!("push to {endpoint}"),
+        (Some(endpoint), Some(error)) => format!("push to {endpoint} fails: {error}"),
+    };
+    [
+        it.name,
+        it.from,
+        it.types.map_or("all".to_owned(), |types| types.join(",")),
+        if it.direct { "yes" } else { "no" }.to_owned(),
+        format!(
+            "{}{}",
+            it.channels_behind,
+            if it.complete { "" } else { "+" }
+        ),
+        if it.channels_behind > 0 {
+            oldest.to_string()
+        } else {
+            "-".to_owned()
+        },
+        delivery,
+    ]
+}
+
+async fn create(nodes: &Nodes, output: Output, options: CreateOptions) -> Result<(), Error> {
+    let body = json!({
+        "from": options.from,
+        "types": options.types,
+        "direct": options.direct,
+        "endpoint": options.endpoint,
+    });
+    let request = Request::write(Method::PUT, options.named.path(nodes).await?).json(&body);
+    let created = nodes.fetch::<Value>(&request).await?.into_body();
+    output.print(&created, || {
+        format!("saved subscription {}", options.named.name)
+    })
+}
+
+async fn delete(nodes: &Nodes, output: Output, options: NameOptions) -> Result<(), Error> {
+    let path = options.path(nodes).await?;
+    // The deletion itself succeeds for a mistyped name.
+    nodes.fetch::<IgnoredAny>(&Request::get(&path)).await?;
+    (nodes.fetch::<IgnoredAny>(&Request::write(Method::DELETE, path))).await?;
+    let result = json!({ "name": options.name, "deleted": true });
+    output.print(&result, || format!("deleted subscription {}", options.name))
+}

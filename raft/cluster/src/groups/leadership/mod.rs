@@ -1,7 +1,0 @@
-//! Chooses which replica should lead each group (docs/adr/0035).
-//!
-//! `policy` ranks the replicas, and `standings` gathers its input. Only `controllers/leadership.rs` transfers
-//! leadership by the ranking. Elections use it to order their candidates.
-
-pub(crate) mod policy;
-pub(crate) mod standings;
