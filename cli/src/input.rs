@@ -98,7 +98,7 @@ pub fn parse_text(bytes: &[u8]) -> Result<String, Error> {
 pub async fn with_stdin<T: Send + 'static>(
     read: impl FnOnce(io::StdinLock<'static>) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {
-    let reading = tokio::task::spawn_blocking(move || read(io::stdin().lock()));
+    let reading = accord_raft::blocking(move || read(io::stdin().lock()));
     let result = reading.await.map_err(io::Error::other)?;
     result.map_err(|error| Error::Input(format!("standard input: {error}")))
 }

@@ -392,7 +392,7 @@ impl Shared {
                 ran: RunResult::Abandoned,
             };
             let (shared, node) = (Arc::clone(self), node.clone());
-            self.runtime.spawn(async move {
+            self.runtime.spawn(accord_raft::boxed(async move {
                 // Capture the whole guard, not just one field, so that it drops with the task.
                 let mut running = running;
                 let run = Box::pin(shared.run(&node, &channel, &job_task));
@@ -401,7 +401,7 @@ impl Shared {
                     () = stop.notified() => {}
                     ran = run => running.ran = ran,
                 }
-            });
+            }));
         }
     }
 

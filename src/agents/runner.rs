@@ -315,7 +315,7 @@ async fn summarize(
     let failed = || Failure::internal("an internal error occurred on this node");
     let permit = Arc::clone(&agents.summaries).acquire_owned().await;
     let permit = permit.map_err(|_| failed())?;
-    let summing = tokio::task::spawn_blocking(move || {
+    let summing = accord_raft::blocking(move || {
         let _permit = permit;
         builtin::summarize(question, messages)
     });

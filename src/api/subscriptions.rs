@@ -145,7 +145,7 @@ pub async fn pull(
     memory.force_resize(2 * bytes);
     let encode = move || batches::pulled(&pulled, &app.hub.names);
     let body = match bytes > LARGE_BYTES {
-        true => (tokio::task::spawn_blocking(encode).await).map_err(|_| Problem::stopping())?,
+        true => (accord_raft::blocking(encode).await).map_err(|_| Problem::stopping())?,
         false => encode(),
     };
     Ok(shares::counted_json(body.into(), memory))

@@ -68,7 +68,7 @@ impl Product for ThisProgram {
             peer_port: Some(first_port + nodes),
         })?;
         let (sender, receiver) = mpsc::channel(events.max_capacity());
-        tokio::spawn(forward(receiver, events));
+        accord_raft::spawn(forward(receiver, events));
         Ok(Box::new(Children {
             layout,
             started: BTreeMap::new(),

@@ -138,7 +138,7 @@ impl CatchUp {
             },
         };
         let reading = request.read_within(Arc::clone(&history.turns), share);
-        self.state = CatchUpState::Reading(PageTask(tokio::spawn(reading)));
+        self.state = CatchUpState::Reading(PageTask(accord_raft::spawn(reading)));
     }
 
     /// Waits for the requested page. Never resolves if no page was requested. This method is cancel safe.
@@ -237,7 +237,7 @@ impl PageRequest {
         let (tail, framing) = (Arc::clone(&self.tail), self.framing);
         let encode = move || tail.encode_page(&page, cursor, framing);
         match bytes > LARGE_PAGE_BYTES {
-            true => tokio::task::spawn_blocking(encode).await.map_err(stopped),
+            true => accord_raft::blocking(encode).await.map_err(stopped),
             false => Ok(encode()),
         }
     }

@@ -132,7 +132,7 @@ impl Fanout {
         let wanted = due.len().min(runtime.metrics().num_workers());
         while *tasks < wanted {
             *tasks += 1;
-            runtime.spawn(run_writer(Arc::clone(tail)));
+            runtime.spawn(accord_raft::boxed(run_writer(Arc::clone(tail))));
         }
     }
 

@@ -229,7 +229,7 @@ impl Hub {
             return;
         };
         let hub = Arc::downgrade(self);
-        runtime.spawn(async move {
+        runtime.spawn(accord_raft::boxed(async move {
             #[expect(
                 clippy::disallowed_methods,
                 reason = "the grace period is a plain timeout"
@@ -238,7 +238,7 @@ impl Hub {
             if let Some(hub) = hub.upgrade() {
                 hub.retire(channel);
             }
-        });
+        }));
     }
 
     /// Removes the tail unless it has subscribers again.
@@ -297,11 +297,11 @@ impl Delivery for Hub {
         };
         match Handle::try_current() {
             Ok(runtime) if tail.subscribers() >= DEFER_FANOUT_SUBSCRIBERS => {
-                drop(runtime.spawn(async move {
+                drop(runtime.spawn(accord_raft::boxed(async move {
                     // Tokio polls a newly spawned task first. Yield to the tasks that were already woken.
                     tokio::task::yield_now().await;
                     tail.announce();
-                }))
+                })))
             }
             _ => tail.announce(),
         }

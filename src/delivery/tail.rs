@@ -189,7 +189,7 @@ impl Tail {
         drop(signals);
         match has_task {
             true => self.signal_arrived.notify_one(),
-            false => drop(runtime.spawn(Arc::clone(self).announce_signals())),
+            false => drop(runtime.spawn(accord_raft::boxed(Arc::clone(self).announce_signals()))),
         }
     }
 

@@ -169,7 +169,7 @@ fn count(app: &App, channel: &Channel, agent: &Defined<'_>, draft: &Draft) -> Re
     }
     uncounted.insert(call);
     let (node, uncounted) = (app.node.clone(), app.uncounted_calls.clone());
-    tokio::spawn(async move {
+    accord_raft::spawn(async move {
         if let Err(error) = node.count_call(call).await {
             tracing::debug!(?error, "a call of an agent may be uncounted");
         }

@@ -92,7 +92,7 @@ async fn push_all(app: Arc<App>, endpoint: Arc<PushEndpoint>, subscription: Arc<
         let taken = app.node.take_own_batches(&subscription, pull);
         let (app, endpoint) = (Arc::clone(&app), Arc::clone(&endpoint));
         let subscription = Arc::clone(&subscription);
-        tokio::spawn(async move {
+        accord_raft::spawn(async move {
             if let Some(batch) = Box::pin(taken).await.pop() {
                 Box::pin(push(&app, &endpoint, &subscription, batch, slot)).await;
             }

@@ -227,7 +227,7 @@ fn slot(app: &Arc<App>) -> Result<SocketSlot, UpgradeError> {
 /// Spawns the session and returns the 101 response.
 fn accept<C: Channels>(upgrade: Upgrade, mut session: Session<C>) -> Response {
     let (on_upgrade, response) = upgrade.accept();
-    tokio::spawn(async move {
+    accord_raft::spawn(async move {
         let Some((stream, read)) = upgraded(on_upgrade).await else {
             return;
         };
@@ -253,7 +253,7 @@ pub fn refuse(app: &App, upgrade: Upgrade, close: Close) -> Option<Response> {
         Arc::clone(app.node.commands()),
     );
     let (on_upgrade, response) = upgrade.accept();
-    tokio::spawn(async move {
+    accord_raft::spawn(async move {
         if let Some((stream, read)) = upgraded(on_upgrade).await {
             Wire::new(stream, read, frame_bytes_max, budget)
                 .await

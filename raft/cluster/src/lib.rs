@@ -34,6 +34,7 @@ pub use accord_runtime::pause;
 pub use accord_runtime::vital;
 #[cfg(not(feature = "sim"))]
 pub use accord_runtime::{EXIT_CODE_FATAL, allow_restart, before_exit, exit, restart};
+pub use accord_runtime::{blocking, boxed, spawn};
 pub use accord_storage::GroupId;
 pub use accord_storage::MemoryPool;
 pub use accord_storage::MemoryReservation;

@@ -397,10 +397,10 @@ impl Applier {
 /// so a sender who listens too is answered before it is sent its message, and both leave in one write.
 pub(crate) fn spawn_deferred(work: impl FnOnce() + Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
-        runtime.spawn(async move {
+        runtime.spawn(accord_runtime::boxed(async move {
             yield_now().await;
             work();
-        });
+        }));
     }
 }
 

@@ -437,7 +437,7 @@ impl Consensus {
         if !matches!(changes.leadership(), Leadership::ThisNodeUnconfirmed { .. }) {
             return raft.transfer_leader(to).await;
         }
-        tokio::spawn(async move {
+        accord_runtime::spawn(async move {
             changes.wait_for_reelection().await;
             raft.transfer_leader(to).await;
         });

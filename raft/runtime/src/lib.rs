@@ -17,6 +17,7 @@ pub mod shaped;
 pub mod sim;
 #[cfg(feature = "sim")]
 mod simulated;
+mod task;
 mod time_slice;
 pub mod vital;
 
@@ -29,6 +30,7 @@ pub use pause::pause_until;
 pub use real::*;
 #[cfg(feature = "sim")]
 pub use simulated::*;
+pub use task::{Blocking, Boxed, blocking, boxed, spawn};
 pub use time_slice::TimeSlice;
 
 /// The exit code of a node that stopped because it can no longer serve safely (`EX_SOFTWARE`).

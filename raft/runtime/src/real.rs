@@ -9,6 +9,8 @@ use uuid::Uuid;
 pub use tokio::net::TcpListener;
 pub use tokio::net::TcpStream;
 
+use crate::task::{AnyResult, Work};
+
 /// Returns a random number, for session salts and jitter.
 pub fn random() -> u64 {
     rand::random()
@@ -19,8 +21,7 @@ pub fn fresh_id() -> Uuid {
     Uuid::now_v7()
 }
 
-/// Runs `work` on a thread that may block on disk I/O.
-pub fn blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
+pub(crate) fn spawn_blocking(work: Work) -> JoinHandle<AnyResult> {
     tokio::task::spawn_blocking(work)
 }
 

@@ -11,6 +11,7 @@ pub use crate::shaped::TcpStream;
 
 use crate::clock;
 use crate::sim;
+use crate::task::{AnyResult, Work};
 
 /// The number of random bytes in a UUIDv7.
 const ID_RANDOM_BYTES: usize = 10;
@@ -28,7 +29,7 @@ pub fn fresh_id() -> Uuid {
 }
 
 /// Runs `work` as an ordinary task, since a simulated disk never blocks.
-pub fn blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
+pub(crate) fn spawn_blocking(work: Work) -> JoinHandle<AnyResult> {
     tokio::spawn(async move { work() })
 }
 

@@ -8,7 +8,8 @@
 //! task.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::pin::pin;
+
+use crate::{Boxed, boxed};
 
 /// Runs `work`; a panic exits the process.
 pub fn run<T>(name: &'static str, work: impl FnOnce() -> T) -> T {
@@ -24,15 +25,23 @@ pub fn run<T>(name: &'static str, work: impl FnOnce() -> T) -> T {
 }
 
 /// Runs a task; a panic exits the process.
-pub async fn task<T>(name: &'static str, task: impl Future<Output = T>) -> T {
-    let mut task = pin!(task);
-    std::future::poll_fn(|context| run(name, || task.as_mut().poll(context))).await
+pub fn task<'a, T: 'a>(
+    name: &'static str,
+    task: impl Future<Output = T> + Send + 'a,
+) -> Boxed<'a, T> {
+    supervise(name, boxed(task))
+}
+
+fn supervise<'a, T: 'a>(name: &'static str, mut task: Boxed<'a, T>) -> Boxed<'a, T> {
+    boxed(std::future::poll_fn(move |context| {
+        run(name, || task.as_mut().poll(context))
+    }))
 }
 
 /// Runs a task for the lifetime of the node. If the task returns while `may_end` is false, the process exits.
 pub async fn lifelong(
     name: &'static str,
-    task: impl Future<Output = ()>,
+    task: impl Future<Output = ()> + Send,
     may_end: impl FnOnce() -> bool,
 ) {
     self::task(name, task).await;

@@ -72,13 +72,13 @@ async fn accept_loop(shared: &Arc<Shared>, listener: &TcpListener, connections: 
             continue;
         };
         let shared = Arc::clone(shared);
-        connections.spawn(async move {
+        connections.spawn(accord_runtime::boxed(async move {
             let agreed = run_handshake(&shared, stream, from).await;
             drop(permit);
             if let Some((negotiated, stream)) = agreed {
                 serve(&shared, negotiated, stream).await;
             }
-        });
+        }));
     }
 }
 

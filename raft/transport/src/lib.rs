@@ -236,9 +236,11 @@ impl Transport {
         let mut tasks = JoinSet::new();
         let accepting = accept::run(Arc::clone(&shared), listener);
         let state = Arc::clone(&shared);
-        tasks.spawn(vital::lifelong("peer-accept", accepting, move || {
-            state.is_stopped()
-        }));
+        tasks.spawn(accord_runtime::boxed(vital::lifelong(
+            "peer-accept",
+            accepting,
+            move || state.is_stopped(),
+        )));
         let transport = Self {
             shared,
             local_addr,
@@ -279,7 +281,11 @@ impl Transport {
             let dialling = dial::run(Arc::clone(shared), Arc::clone(&peer));
             let shared = Arc::clone(shared);
             let may_end = move || shared.is_stopped() || peer.is_dropped();
-            tasks.spawn(vital::lifelong("peer-dial", dialling, may_end));
+            tasks.spawn(accord_runtime::boxed(vital::lifelong(
+                "peer-dial",
+                dialling,
+                may_end,
+            )));
         }
         drop(peers);
         for (node, peer) in dropped {

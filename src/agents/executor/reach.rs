@@ -127,7 +127,7 @@ impl Shared {
         let policy = agent.map_or(UNKNOWN_AGENT, |agent| agent.config.retry);
         let pause = policy.pause(missed, self.random()).min(BACKOFF_MAX);
         let shared = Arc::downgrade(self);
-        self.runtime.spawn(async move {
+        self.runtime.spawn(accord_raft::boxed(async move {
             #[expect(
                 clippy::disallowed_methods,
                 reason = "no event signals that the agent is back"
@@ -143,7 +143,7 @@ impl Shared {
             {
                 node.left(&channel);
             }
-        });
+        }));
     }
 }
 

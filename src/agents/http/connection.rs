@@ -137,7 +137,7 @@ async fn handshake(
         .handshake(TokioIo::new(stream))
         .await
         .map_err(ConnectError::Http)?;
-    let task = tokio::spawn(async move {
+    let task = accord_raft::spawn(async move {
         // hyper also reports this error through the request.
         let _ = connection.with_upgrades().await;
     });

@@ -40,7 +40,7 @@ pub async fn add(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResu
             "A local cluster has at most {NODES_MAX} nodes."
         )));
     }
-    let found = tokio::task::spawn_blocking(move || free_addresses(&roster, own)).await;
+    let found = accord_raft::blocking(move || free_addresses(&roster, own)).await;
     let Ok(Some((api, peer))) = found else {
         return Err(refusal(format!(
             "No port is free after those of node {own}."
@@ -53,7 +53,7 @@ pub async fn add(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResu
         zone: None,
     };
     // A task, because the supervisor must hear of the node even if the client disconnects.
-    let adding = tokio::spawn(async move {
+    let adding = accord_raft::spawn(async move {
         let added = membership::change(&app, change, None, false).await?;
         let node = added.node.expect("an addition returns its node");
         dev::send(supervisor, &SupervisorCommand::Join { node, api, peer })?;
@@ -74,7 +74,7 @@ pub async fn remove(
     let was_leaving = app.roster().state(node) == Some(NodeState::Leaving);
     membership::change(&app, ClusterChange::Remove(node), None, false).await?;
     if !was_leaving {
-        tokio::spawn(report_removal(app.node.roster(), supervisor, node));
+        accord_raft::spawn(report_removal(app.node.roster(), supervisor, node));
     }
     Ok(StatusCode::ACCEPTED)
 }

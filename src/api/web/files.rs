@@ -30,9 +30,7 @@ impl File {
         let &(path, hash, content) = EMBEDDED.iter().find(|(known, ..)| *known == path)?;
         if let Some((dir, name)) = web_dir.zip(path.strip_prefix("web/")) {
             let replacement = dir.join(name);
-            if let Ok(Ok(content)) =
-                tokio::task::spawn_blocking(|| std::fs::read(replacement)).await
-            {
+            if let Ok(Ok(content)) = accord_raft::blocking(|| std::fs::read(replacement)).await {
                 let hash = HEXLOWER.encode(&Sha256::digest(&content));
                 return Some(File {
                     path,

@@ -82,7 +82,7 @@ impl Child {
             .ok_or_else(|| io::Error::other("the process exited immediately"))?;
         // If the queue is full, further signals are redundant and can be dropped.
         let (signals, signalled) = mpsc::channel(4);
-        tokio::spawn(watch(child, pid, node.id, signalled, events, orders));
+        accord_raft::spawn(watch(child, pid, node.id, signalled, events, orders));
         Ok(Child { pid, signals })
     }
 
@@ -149,7 +149,7 @@ fn forward_output(
     orders: Option<mpsc::Sender<SupervisorCommand>>,
 ) -> tokio::task::JoinHandle<()> {
     let events = events.clone();
-    tokio::spawn(async move {
+    accord_raft::spawn(async move {
         let mut lines = BufReader::new(stream).lines();
         while let Ok(Some(text)) = lines.next_line().await {
             if let Some((orders, order)) = orders.as_ref().zip(SupervisorCommand::parse(&text)) {

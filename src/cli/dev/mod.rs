@@ -218,7 +218,7 @@ impl Supervisor {
         let url = show::url(&self.layout, config);
         print_line(&format!("accord | node {node} is ready at {url}"));
         if self.layout.is_new(node) {
-            tokio::spawn(rebalance::after_join(
+            accord_raft::spawn(rebalance::after_join(
                 self.layout.clone(),
                 node,
                 config.api.clone(),
@@ -260,7 +260,7 @@ impl Supervisor {
         if matches!(key, 's' | 'S') {
             let pid = |id| self.nodes.get(&id)?.child.as_ref().map(Child::pid);
             let pids = self.layout.config.nodes.iter().map(|node| pid(node.id));
-            tokio::spawn(show::state(self.layout.clone(), pids.collect()));
+            accord_raft::spawn(show::state(self.layout.clone(), pids.collect()));
         } else if let Some(node) = key.to_digit(10) {
             self.kill_or_start(node.into());
         }

@@ -116,7 +116,7 @@ pub fn check_later(app: &Arc<App>, reader: Reader<'_>, mark: NewMark) -> Result<
         caller: reader.caller.clone(),
         user: reader.user.clone(),
     };
-    tokio::spawn(async move {
+    accord_raft::spawn(async move {
         let accepted = match find_channel(&app, mark.channel).await {
             Ok(channel) => check(&app, &me, &inbox, &channel, &mark)
                 .await

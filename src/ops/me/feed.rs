@@ -74,7 +74,9 @@ impl Subscription {
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
         feed.frames = Some(sender);
         let mut task = JoinSet::new();
-        task.spawn(async move { while feed.handle_news().await.is_ok() {} });
+        task.spawn(accord_raft::boxed(async move {
+            while feed.handle_news().await.is_ok() {}
+        }));
         Ok(Subscription {
             frames,
             mailbox,

@@ -170,7 +170,7 @@ impl Joining {
             let batch: Vec<_> = batch.take(BATCH_JOINS_MAX).collect();
             let (app, finished) = (Arc::clone(&sender.app), batches.sender.clone());
             let (caller, username) = (sender.permit.caller().clone(), sender.username.clone());
-            batches.tasks.spawn(async move {
+            batches.tasks.spawn(accord_raft::boxed(async move {
                 let turn = app.pools.joins.take(share, batch.len()).await;
                 drop(app.pools.reads.turn(share).await);
                 let run = async |(join, slot): (Join, Permit)| {
@@ -187,7 +187,7 @@ impl Joining {
                         .await;
                 };
                 run_batch(turn, batch.into_iter().map(run).collect()).await;
-            });
+            }));
         }
     }
 

@@ -155,7 +155,7 @@ pub fn is_http2(stream: &Stream) -> bool {
 pub async fn reload(ports: &[Arc<Port>]) {
     let ports = ports.to_vec();
     // A panic has already been logged, and the old certificate stays in use.
-    let _ = tokio::task::spawn_blocking(move || ports.iter().for_each(|port| port.reload())).await;
+    let _ = accord_raft::blocking(move || ports.iter().for_each(|port| port.reload())).await;
 }
 
 impl Port {

@@ -105,7 +105,7 @@ pub(crate) async fn start_transfer(group: &Group) -> bool {
 /// Transfers leadership to one of `successors`, and waits briefly for the result. The transfer continues in the
 /// background, because a leader that has begun one rejects writes.
 pub(crate) async fn hand_over(group: GroupHandle, successors: Vec<NodeId>) {
-    let transferring = tokio::spawn(transfer(group, successors));
+    let transferring = accord_runtime::spawn(transfer(group, successors));
     let _ = tokio::time::timeout(
         Duration::from_millis(2 * SUCCESSOR_TIMEOUT_MS),
         transferring,
@@ -162,7 +162,7 @@ async fn transfer(group: GroupHandle, successors: Vec<NodeId>) -> bool {
     if !has_ended {
         // openraft rejects writes until the transfer ends, or until an election timeout has passed. Retrying ends it as
         // soon as another voter returns. The group has no majority meanwhile.
-        tokio::spawn(async move { while !complete_transfer(&group).await {} });
+        accord_runtime::spawn(async move { while !complete_transfer(&group).await {} });
     }
     has_ended
 }

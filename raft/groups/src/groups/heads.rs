@@ -268,7 +268,7 @@ pub async fn apply_leftovers(groups: &Arc<Groups>, ids: &[u64]) -> Result<(), Re
     }
     let groups = Arc::clone(groups);
     // The task outlives a cancelled request, so that no channel is marked without being woken.
-    let catching_up = tokio::spawn(async move {
+    let catching_up = accord_runtime::spawn(async move {
         let behind = read_each(&groups, unchecked, |groups, id| {
             let position = match groups.ctx.store.position(id) {
                 Err(_) if groups.ctx.store.is_damaged(id) => return Ok(None),

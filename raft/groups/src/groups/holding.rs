@@ -48,7 +48,7 @@ pub(super) fn allow_elections_once_admitted(group: &GroupHandle, replica: &Arc<R
         group.downgrade(),
         Arc::downgrade(replica),
     );
-    tokio::spawn(async move {
+    accord_runtime::spawn(async move {
         while progress.changed().await.is_ok()
             && let Some(replica) = replica.upgrade()
         {

@@ -50,7 +50,7 @@ impl<S: 'static> Handlers<S> {
     {
         self.deferred(request, move |component, from, body, reply| {
             let response = handle(Arc::clone(component), from, body);
-            tokio::spawn(async move { respond::<R>(reply, response.await) });
+            accord_runtime::spawn(async move { respond::<R>(reply, response.await) });
         })
     }
 

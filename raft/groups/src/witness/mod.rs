@@ -784,7 +784,7 @@ impl Witness {
             tracing::error!(%error, "failed to mark the data directory as out of date");
         }
         self.ctx.set_stopping();
-        tokio::spawn(exit_after_delay());
+        accord_runtime::spawn(exit_after_delay());
         Err(why)
     }
 

@@ -135,8 +135,9 @@ impl Bucket {
         };
         let request = Box::pin(start(Arc::clone(client), path));
         let (sender, response) = mpsc::sync_channel(1);
-        self.runtime
-            .spawn(async move { drop(sender.send(request.await)) });
+        self.runtime.spawn(accord_raft::boxed(async move {
+            drop(sender.send(request.await))
+        }));
         let result = response.recv().map_err(io::Error::other)?;
         result.map_err(|error| failure::describe(&error, &self.settings))
     }

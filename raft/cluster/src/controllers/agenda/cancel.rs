@@ -68,7 +68,7 @@ pub(crate) async fn everywhere(groups: &Arc<Groups>, selection: Selection) {
     let calls = peers
         .iter()
         .map(|peer| CancelJobs::call(peer, &selection, DEADLINE));
-    let own = tokio::spawn(serve(
+    let own = accord_runtime::spawn(serve(
         Arc::clone(groups),
         groups.ctx.node(),
         selection.clone(),

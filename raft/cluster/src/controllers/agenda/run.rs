@@ -101,7 +101,8 @@ async fn spawn_processing(
     group: GroupId,
     is_late: bool,
 ) -> (GroupId, ProcessResult) {
-    let attending = tokio::spawn(async move { process::process(&groups, group, is_late).await });
+    let attending =
+        accord_runtime::spawn(async move { process::process(&groups, group, is_late).await });
     (group, attending.await.unwrap_or(ProcessResult::Failed))
 }
 

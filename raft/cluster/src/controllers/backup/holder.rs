@@ -120,12 +120,12 @@ impl Holder {
     fn keep(self: &Arc<Self>, reader: Reader, slot: OwnedSemaphorePermit) -> u64 {
         let (number, holder) = (accord_runtime::random(), Arc::downgrade(self));
         let mut expiry = JoinSet::new();
-        expiry.spawn(async move {
+        expiry.spawn(accord_runtime::boxed(async move {
             pause(IDLE_MAX).await;
             if let Some(holder) = holder.upgrade() {
                 lock(&holder.waiting).remove(&number);
             }
-        });
+        }));
         let waiting = Waiting {
             reader,
             slot,

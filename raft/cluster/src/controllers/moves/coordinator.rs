@@ -303,13 +303,13 @@ impl Coordinator {
             Arc::clone(&self.driver),
         );
         (tracked.phase, tracked.hint) = (Phase::Running, Some(node));
-        self.attempts.spawn(async move {
+        self.attempts.spawn(accord_runtime::boxed(async move {
             let Some(peer) = peer else {
                 return (request, driver.advance(request).await);
             };
             let step = AdvanceMove::call(&peer, &request, ADVANCE_MAX + CLIENT_DEADLINE).await;
             (request, step.unwrap_or(Step::NotLeader(None)))
-        });
+        }));
     }
 
     fn record(&mut self, request: Advance, step: Step) {

@@ -86,7 +86,7 @@ impl Controller for Enforcer {
             && self.trims.len() < CONCURRENCY_MAX
             && let Some((id, is_late)) = self.schedule.take(ctx.clocks.now_ms())
         {
-            let trim = tokio::spawn(trim::run(Arc::clone(&self.groups), id, is_late));
+            let trim = accord_runtime::spawn(trim::run(Arc::clone(&self.groups), id, is_late));
             self.trims.push(
                 trim.map(move |it| (id, it.unwrap_or(Outcome::Failed)))
                     .boxed(),

@@ -187,7 +187,7 @@ fn probe(groups: &Groups, ticket: Ticket) {
         true => groups.directory(),
         false => groups.get(ticket.turn.group),
     };
-    tokio::spawn(async move {
+    accord_runtime::spawn(async move {
         let probed = timeout_at(Instant::now() + WAIT_MAX, led_replica(&group));
         if matches!(probed.await, Ok(Ok(_) | Err(ReadError::NotFound))) {
             ticket.end(TurnEnd::ProbePassed);

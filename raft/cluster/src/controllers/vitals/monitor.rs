@@ -326,6 +326,6 @@ impl Monitor {
             tasks.extend(detached.map(|node| readmission::readmit(group.clone(), *node)));
         }
         let tasks = futures_util::stream::iter(tasks).buffer_unordered(READMISSIONS_MAX);
-        self.readmitting = Some(tokio::spawn(tasks.collect()));
+        self.readmitting = Some(accord_runtime::spawn(tasks.collect()));
     }
 }

@@ -87,7 +87,7 @@ impl Elections {
     /// groups run at once.
     pub fn readmit(self: &Arc<Self>, group: GroupHandle, node: NodeId) {
         let elections = Arc::clone(self);
-        tokio::spawn(async move {
+        accord_runtime::spawn(async move {
             let _turn = elections.turn(CampaignQueue::LeaderLost).await;
             readmission::readmit(group, node).await;
         });
@@ -106,7 +106,7 @@ impl Elections {
                 // A repair needs a peer whose log is as new as the halted one, which may end with an unsent entry.
                 // Full Raft appends an entry of a later term.
                 let replica = Arc::clone(&replica);
-                tokio::spawn(async move { replica.consensus.fall_back().await });
+                accord_runtime::spawn(async move { replica.consensus.fall_back().await });
             }
         }
     }
@@ -126,7 +126,7 @@ impl Elections {
             .open_replica()
             .and_then(|it| it.consensus.leadership().likely());
         if let Some(leader) = leader.filter(|leader| group.has_left(*leader)) {
-            tokio::spawn(Arc::clone(self).replace_leader(group.clone(), leader));
+            accord_runtime::spawn(Arc::clone(self).replace_leader(group.clone(), leader));
         }
     }
 
@@ -158,7 +158,7 @@ impl Elections {
             .open_replica()
             .is_some_and(|replica| replica.consensus.leadership().likely() == Some(node));
         if led && !self.ctx.is_stopping() {
-            tokio::spawn(Arc::clone(self).replace_leader(group, node));
+            accord_runtime::spawn(Arc::clone(self).replace_leader(group, node));
         }
     }
 
@@ -170,7 +170,7 @@ impl Elections {
     /// Spawns a task that discovers the leader, and campaigns if there is none.
     pub(crate) fn ensure_leader(self: &Arc<Self>, group: &GroupHandle, line: CampaignQueue) {
         let (elections, search) = (Arc::clone(self), group.search());
-        tokio::spawn(async move {
+        accord_runtime::spawn(async move {
             elections.find_or_elect(search.group.clone(), line).await;
             drop(search);
         });
@@ -180,7 +180,7 @@ impl Elections {
     /// could depose its winner.
     fn watch_election(self: &Arc<Self>, group: &GroupHandle) {
         let (elections, search) = (Arc::clone(self), group.search());
-        tokio::spawn(async move {
+        accord_runtime::spawn(async move {
             let group = search.group.clone();
             if let Some(replica) = group.open_replica() {
                 wait_for_leader(RETRY_DELAY, &replica, &group, None).await;

@@ -127,7 +127,7 @@ impl List {
             let _ = fire.send(id);
         });
         self.tasks.insert(id, Task(task));
-        tokio::spawn(watching);
+        accord_runtime::spawn(watching);
     }
 }
 

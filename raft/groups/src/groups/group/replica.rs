@@ -121,7 +121,7 @@ impl GroupHandle {
     pub fn wake(&self) {
         if self.replica_slot().is_none() && self.can_serve_locally() {
             let group = self.clone();
-            tokio::spawn(async move { group.replica().await.map(drop) });
+            accord_runtime::spawn(async move { group.replica().await.map(drop) });
         }
     }
 
@@ -158,7 +158,7 @@ impl GroupHandle {
         self.check_exists()?;
         // Spawn a task: the caller may be cancelled, and a half-opened replica would block the next attempt.
         let group = self.clone();
-        let opening = tokio::spawn(async move {
+        let opening = accord_runtime::spawn(async move {
             let exclusive = group.replica_lock.lock().await;
             if let Some(replica) = group.replica_slot() {
                 return Ok(replica);
@@ -284,7 +284,7 @@ impl GroupHandle {
             return;
         }
         let group = self.clone();
-        tokio::spawn(async move {
+        accord_runtime::spawn(async move {
             pause(OVERDUE_AFTER).await;
             if let Some(replica) = group.open_replica()
                 && group.can_serve_locally()
@@ -306,7 +306,7 @@ impl GroupHandle {
             return;
         }
         let (caught_up, replica) = (self.is_caught_up(), Arc::downgrade(replica));
-        tokio::spawn(async move {
+        accord_runtime::spawn(async move {
             if caught_up.await.is_err()
                 && let Some(replica) = replica.upgrade()
             {

@@ -57,7 +57,7 @@ pub async fn fall_back(groups: Arc<Groups>, from: NodeId, id: GroupId) -> Result
     if !replica.consensus.leadership().is_this_node() {
         // The sender may be the leader itself, which lost its leadership in a restart.
         let elections = Arc::clone(&groups.elections);
-        tokio::spawn(elections.elect_leader(group, CampaignQueue::Incoming));
+        accord_runtime::spawn(elections.elect_leader(group, CampaignQueue::Incoming));
     }
     Ok(())
 }

@@ -55,7 +55,7 @@ fn is_part_of(node: NodeId, bytes: &Bytes) -> Result<(), Rejection> {
 fn wake(group: &GroupHandle) {
     if group.open_replica().is_none() && !group.is_recovering() {
         let group = group.clone();
-        tokio::spawn(async move {
+        accord_runtime::spawn(async move {
             let opened = serving_replica(&group).await;
             if opened.is_err() {
                 // The replica may have moved away. The lane needs the placement to reject the part at once.
