@@ -30,39 +30,35 @@ pub enum Origin {
     Foreign,
 }
 
-impl Origins {
-    pub fn classify(&self, headers: &HeaderMap, has_tls: bool) -> Origin {
-        let Some(origin) = headers.get(header::ORIGIN).map(|origin| origin.as_bytes()) else {
-            return Origin::Absent;
-        };
-        match (
-            is_same_origin(headers, has_tls) || self.lists(origin),
-            self.lists(b"*"),
-        ) {
-            (true, _) => Origin::Trusted,
-            (false, true) => Origin::Any,
-            (false, false) => Origin::Foreign,
-        }
+pub fn classify(origins: &Origins, headers: &HeaderMap, has_tls: bool) -> Origin {
+    let Some(origin) = headers.get(header::ORIGIN).map(|origin| origin.as_bytes()) else {
+        return Origin::Absent;
+    };
+    match (
+        is_same_origin(headers, has_tls) || origins.lists(origin),
+        origins.lists(b"*"),
+    ) {
+        (true, _) => Origin::Trusted,
+        (false, true) => Origin::Any,
+        (false, false) => Origin::Foreign,
     }
 }
 
-impl Hosts {
-    /// Whether every host that the request names is allowed. A request without one is not from a browser, and
-    /// passes.
-    pub fn admit(&self, uri: &Uri, headers: &HeaderMap, node: &Node) -> bool {
-        let in_headers = headers.get_all(header::HOST).iter();
-        let mut named = in_headers
-            .map(|host| host.to_str().unwrap_or_default())
-            .chain(uri.authority().map(|authority| authority.as_str()));
-        let is_ip_address = |host| Host::parse(host).is_some_and(|host| host.is_ip_address());
-        let is_allowed = |host| self.allow(host) || is_member_host(node, host);
-        match uri.path() {
-            // Load balancers send arbitrary hosts in health checks.
-            "/livez" | "/readyz" => true,
-            // Prometheus finds its targets by IP address, which DNS rebinding cannot produce.
-            "/metrics" => named.all(|host| is_allowed(host) || is_ip_address(host)),
-            _ => named.all(is_allowed),
-        }
+/// Whether every host that the request names is allowed. A request without one is not from a browser, and
+/// passes.
+pub fn admits_host(hosts: &Hosts, uri: &Uri, headers: &HeaderMap, node: &Node) -> bool {
+    let in_headers = headers.get_all(header::HOST).iter();
+    let mut named = in_headers
+        .map(|host| host.to_str().unwrap_or_default())
+        .chain(uri.authority().map(|authority| authority.as_str()));
+    let is_ip_address = |host| Host::parse(host).is_some_and(|host| host.is_ip_address());
+    let is_allowed = |host| hosts.allow(host) || is_member_host(node, host);
+    match uri.path() {
+        // Load balancers send arbitrary hosts in health checks.
+        "/livez" | "/readyz" => true,
+        // Prometheus finds its targets by IP address, which DNS rebinding cannot produce.
+        "/metrics" => named.all(|host| is_allowed(host) || is_ip_address(host)),
+        _ => named.all(is_allowed),
     }
 }
 

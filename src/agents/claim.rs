@@ -22,6 +22,7 @@ use super::retry::RetryDecision;
 use super::runner::AttemptContext;
 use super::runner::AttemptId;
 use super::state::SentState;
+use crate::agents::retry;
 use crate::config::agents::AgentConfig;
 
 /// The program that claims a job.
@@ -105,7 +106,7 @@ impl Agents {
         policy.attempts_max = job.attempts_max;
         let random = uuid::Uuid::now_v7().as_u64_pair().1;
         let notice = &failure_notice(job.attempt, failure);
-        let action = match policy.next(job.attempt, failure, random) {
+        let action = match retry::decide(&policy, job.attempt, failure, random) {
             RetryDecision::RetryAfter(after) => JobAction::Retry { after, reason },
             RetryDecision::GiveUp => JobAction::Fail { notice, reason },
         };

@@ -59,6 +59,7 @@ use super::runner::AttemptContext;
 use super::runner::AttemptId;
 use super::slots::JobOrigin;
 use super::slots::Slots;
+use crate::agents::retry;
 use crate::config::agents::RetryPolicy;
 use leased::Answer;
 use leased::Unfinished;
@@ -684,7 +685,7 @@ impl Shared {
         };
         let reason = failure.full_message();
         if let RetryDecision::RetryAfter(after) =
-            policy.next(job_task.attempt, failure, self.random())
+            retry::decide(&policy, job_task.attempt, failure, self.random())
         {
             return AttemptResult::Retry { after, reason };
         }

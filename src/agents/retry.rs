@@ -140,43 +140,44 @@ impl FailureKind {
     }
 }
 
-impl RetryPolicy {
-    /// Decides whether and when to retry. `attempt` starts at 1, and `random` provides the jitter.
-    pub fn next(&self, attempt: u32, failure: &Failure, random: u64) -> RetryDecision {
-        if attempt >= self.attempts_max || !failure.is_transient {
-            return RetryDecision::GiveUp;
-        }
-        RetryDecision::RetryAfter(self.delay(attempt, failure, random))
+/// Decides whether and when to retry. `attempt` starts at 1, and `random` provides the jitter.
+pub fn decide(policy: &RetryPolicy, attempt: u32, failure: &Failure, random: u64) -> RetryDecision {
+    if attempt >= policy.attempts_max || !failure.is_transient {
+        return RetryDecision::GiveUp;
     }
+    RetryDecision::RetryAfter(delay(policy, attempt, failure, random))
+}
 
-    /// Returns the delay after a failed attempt.
-    pub fn delay(&self, attempt: u32, failure: &Failure, random: u64) -> Duration {
-        let policy = match failure.kind {
-            FailureKind::Conflict => RetryPolicy {
-                backoff: CONFLICT_BACKOFF,
-                ..*self
-            },
-            _ => *self,
-        };
-        let pause = policy.pause(attempt, random);
-        let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
-        // Honour the requested delay, and add jitter so that jobs do not all retry at the same instant.
-        match asked > pause {
-            true => asked.saturating_add(pause / 4),
-            false => pause,
-        }
+/// Returns the delay after a failed attempt.
+pub fn delay(policy: &RetryPolicy, attempt: u32, failure: &Failure, random: u64) -> Duration {
+    let policy = match failure.kind {
+        FailureKind::Conflict => RetryPolicy {
+            backoff: CONFLICT_BACKOFF,
+            ..*policy
+        },
+        _ => *policy,
+    };
+    let pause = backoff(&policy, attempt, random);
+    let asked = failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+    // Honour the requested delay, and add jitter so that jobs do not all retry at the same instant.
+    match asked > pause {
+        true => asked.saturating_add(pause / 4),
+        false => pause,
     }
+}
 
-    /// Returns the exponential backoff for `attempt`, jittered to between 50% and 100% of its value.
-    pub fn pause(&self, attempt: u32, random: u64) -> Duration {
-        let doubled = 1_u32
-            .checked_shl(attempt.saturating_sub(1))
-            .unwrap_or(u32::MAX);
-        let whole = self.backoff.saturating_mul(doubled).min(self.backoff_max);
-        let half = whole / 2;
-        let more = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
-        half + Duration::from_micros(random % more.saturating_add(1))
-    }
+/// Returns the exponential backoff for `attempt`, jittered to between 50% and 100% of its value.
+pub fn backoff(policy: &RetryPolicy, attempt: u32, random: u64) -> Duration {
+    let doubled = 1_u32
+        .checked_shl(attempt.saturating_sub(1))
+        .unwrap_or(u32::MAX);
+    let whole = policy
+        .backoff
+        .saturating_mul(doubled)
+        .min(policy.backoff_max);
+    let half = whole / 2;
+    let more = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
+    half + Duration::from_micros(random % more.saturating_add(1))
 }
 
 /// Parses a `Retry-After` value, given as whole seconds or an HTTP date. Returns `None` if it is invalid.
@@ -235,7 +236,7 @@ mod tests {
         }
         assert!(!retried(FailureKind::TooLarge));
         let permanent = Failure::permanent(FailureKind::Status(429), "no money");
-        assert_eq!(POLICY.next(1, &permanent, 0), RetryDecision::GiveUp);
+        assert_eq!(decide(&POLICY, 1, &permanent, 0), RetryDecision::GiveUp);
     }
 
     #[test]
@@ -295,7 +296,7 @@ mod tests {
         fn pauses_grow_within_their_bounds(policy in policy(), random in any::<u64>()) {
             let mut whole = policy.backoff;
             for attempt in 1..policy.attempts_max {
-                let next = policy.next(attempt, &failure(FailureKind::Connect), random);
+                let next = decide(&policy, attempt, &failure(FailureKind::Connect), random);
                 let RetryDecision::RetryAfter(pause) = next else {
                     panic!("given up at {attempt} of {}", policy.attempts_max);
                 };
@@ -311,7 +312,7 @@ mod tests {
             random in any::<u64>(),
         ) {
             let attempt = policy.attempts_max + over;
-            let next = policy.next(attempt, &failure(FailureKind::Connect), random);
+            let next = decide(&policy, attempt, &failure(FailureKind::Connect), random);
             prop_assert_eq!(next, RetryDecision::GiveUp);
         }
 
@@ -326,7 +327,7 @@ mod tests {
                 retry_after: Some(asked),
                 ..failure(FailureKind::Status(429))
             };
-            let RetryDecision::RetryAfter(pause) = POLICY.next(attempt, &failure, random) else {
+            let RetryDecision::RetryAfter(pause) = decide(&POLICY, attempt, &failure, random) else {
                 panic!("given up at {attempt}");
             };
             prop_assert!(pause >= asked.min(RETRY_AFTER_MAX));
@@ -340,7 +341,7 @@ mod tests {
             text in any::<String>(),
         ) {
             let endless = RetryPolicy { attempts_max: u32::MAX, ..POLICY };
-            let _ = endless.next(attempt, &failure(FailureKind::Timeout), random);
+            let _ = decide(&endless, attempt, &failure(FailureKind::Timeout), random);
             let _ = retry_after(&text, SystemTime::UNIX_EPOCH);
             let _ = retry_after_ms(&text);
         }

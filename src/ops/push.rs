@@ -22,6 +22,7 @@ use uuid::Uuid;
 
 use super::app::App;
 use super::app::Phase;
+use crate::agents::retry;
 use crate::agents::webhook::push::PushEndpoint;
 use crate::delivery::batches;
 
@@ -130,7 +131,7 @@ async fn push(
                 "a push failed"
             );
             let random = Uuid::now_v7().as_u64_pair().1;
-            let delay = endpoint.config.retry.delay(attempt, &failure, random);
+            let delay = retry::delay(&endpoint.config.retry, attempt, &failure, random);
             (u32::try_from(delay.as_millis()).ok(), failure.detail)
         }
     };

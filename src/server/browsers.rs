@@ -15,6 +15,7 @@ use axum::response::IntoResponse as _;
 use axum::response::Response;
 
 use crate::access::Refusal;
+use crate::access::origin;
 use crate::access::origin::Origin;
 use crate::ops::app::App;
 use crate::protocol::problem::Problem;
@@ -67,7 +68,7 @@ pub async fn add_browser_headers(
 pub fn origin(app: &App, headers: &HeaderMap) -> Origin {
     let origins = app.access.config.origins.as_ref();
     let listed = origins.map_or(Origin::Absent, |origins| {
-        origins.classify(headers, app.tls.clients.is_some())
+        origin::classify(origins, headers, app.tls.clients.is_some())
     });
     match listed {
         Origin::Absent | Origin::Foreign if app.siblings.is_sibling_page(headers) => Origin::Any,

@@ -26,6 +26,7 @@ use crate::access::Identity;
 use crate::access::Refusal;
 use crate::access::audit::Event;
 use crate::access::credential;
+use crate::access::origin;
 use crate::access::origin::Origin;
 use crate::access::rates::LimitedAction;
 use crate::access::rights::Scope;
@@ -120,8 +121,9 @@ pub async fn guard(
     let has_public_metrics = config.auth.as_ref().is_none_or(|auth| auth.public_metrics);
     let is_public = need == Need::Nothing || need == Need::Monitor && has_public_metrics;
     let hosts = config.hosts.as_ref();
-    let is_host_allowed =
-        hosts.is_none_or(|hosts| hosts.admit(request.uri(), request.headers(), &app.node));
+    let is_host_allowed = hosts.is_none_or(|hosts| {
+        origin::admits_host(hosts, request.uri(), request.headers(), &app.node)
+    });
     if is_public && is_host_allowed {
         return next.run(request).await;
     }

@@ -21,16 +21,14 @@ const KEYS_MAX: usize = 32;
 /// The supported RSA modulus sizes: 2,048 to 8,192 bits.
 const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1_024;
 
-impl Algorithm {
-    pub(super) fn hmac_key(self, secret: &[u8]) -> Option<hmac::Key> {
-        let hash = match self {
-            Self::HS256 => hmac::HMAC_SHA256,
-            Self::HS384 => hmac::HMAC_SHA384,
-            Self::HS512 => hmac::HMAC_SHA512,
-            _ => return None,
-        };
-        Some(hmac::Key::new(hash, secret))
-    }
+pub(super) fn hmac_key(algorithm: Algorithm, secret: &[u8]) -> Option<hmac::Key> {
+    let hash = match algorithm {
+        Algorithm::HS256 => hmac::HMAC_SHA256,
+        Algorithm::HS384 => hmac::HMAC_SHA384,
+        Algorithm::HS512 => hmac::HMAC_SHA512,
+        _ => return None,
+    };
+    Some(hmac::Key::new(hash, secret))
 }
 
 /// A verification key. It does not implement `Debug`, because it may hold a secret.
@@ -117,7 +115,7 @@ impl Key {
             |curve, point| UnparsedPublicKey::new(curve, point).verify(signed, signature);
         let verified = match (&self.material, algorithm) {
             (Material::Secret(secret), _) => {
-                hmac::verify(&algorithm.hmac_key(secret)?, signed, signature)
+                hmac::verify(&hmac_key(algorithm, secret)?, signed, signature)
             }
             (Material::P256(point), Algorithm::ES256) => {
                 on_curve(&signature::ECDSA_P256_SHA256_FIXED, point)

@@ -114,7 +114,7 @@ pub fn sign(claims: &Value, algorithm: Algorithm, secret: &[u8]) -> Option<Strin
     let signed = [&header, claims]
         .map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()))
         .join(".");
-    let signature = ring::hmac::sign(&algorithm.hmac_key(secret)?, signed.as_bytes());
+    let signature = ring::hmac::sign(&key::hmac_key(algorithm, secret)?, signed.as_bytes());
     Some(format!(
         "{signed}.{}",
         BASE64URL_NOPAD.encode(signature.as_ref())

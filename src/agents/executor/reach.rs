@@ -23,6 +23,7 @@ use crate::agents::away::Audience;
 use crate::agents::excerpt::Excerpt;
 use crate::agents::http::Connection;
 use crate::agents::question::away_notice;
+use crate::agents::retry;
 use crate::agents::retry::Failure;
 
 /// The maximum delay between connection attempts. It is short because an operator who has just started the
@@ -125,7 +126,7 @@ impl Shared {
     pub(super) fn requeue_after_backoff(self: &Arc<Self>, job: Uuid, agent: usize, missed: u32) {
         let agent = self.agents.all.get(agent);
         let policy = agent.map_or(UNKNOWN_AGENT, |agent| agent.config.retry);
-        let pause = policy.pause(missed, self.random()).min(BACKOFF_MAX);
+        let pause = retry::backoff(&policy, missed, self.random()).min(BACKOFF_MAX);
         let shared = Arc::downgrade(self);
         self.runtime.spawn(accord_raft::boxed(async move {
             #[expect(

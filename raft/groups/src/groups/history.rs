@@ -58,7 +58,7 @@ const DEEP_TIMELINE_WORK: PageLimit = PageLimit {
 };
 
 /// The pools that reads draw from.
-pub(crate) struct ReadPools {
+pub struct ReadPools {
     pub responses: Arc<Pool>,
     /// Runs one search or large read at a time, so that they use at most one CPU and leave the others to writes.
     pub scans: Arc<Pool>,

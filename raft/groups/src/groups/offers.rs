@@ -48,7 +48,7 @@ impl Request for AwaitOffer {
 }
 
 #[derive(Default)]
-pub(crate) struct Offers {
+pub struct Offers {
     topics: Mutex<Topics>,
 }
 
@@ -72,7 +72,7 @@ struct Polls {
 }
 
 /// A node that had work a moment ago. The topic's other clients on this node wait until this is dropped.
-pub(crate) struct Offer {
+pub struct Offer {
     pub node: NodeId,
     _turn: OwnedMutexGuard<Polls>,
 }

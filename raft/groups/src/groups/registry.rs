@@ -22,7 +22,7 @@ use crate::groups::group::closing::Closing;
 use crate::groups::group::closing::closing;
 
 #[derive(Default)]
-pub(crate) struct Registry {
+pub struct Registry {
     slots: Mutex<BTreeMap<GroupId, Slot>>,
     led: Mutex<GroupSet>,
 }

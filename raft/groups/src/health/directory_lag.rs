@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::watch;
 
-pub(crate) struct DirectoryLag {
+pub struct DirectoryLag {
     /// The number of times that the copy may have fallen behind. Startup is the first.
     suspicions: watch::Sender<u64>,
     /// The number of suspicions that preceded the last completed read.

@@ -15,7 +15,7 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(2);
 
 /// The last reported disk space of each node.
 #[derive(Default)]
-pub(crate) struct SpaceReports {
+pub struct SpaceReports {
     /// This node's disk space, as last reported to its peers.
     pub own: watch::Sender<Space>,
     /// The peers that are low on disk space, with the time of each report.

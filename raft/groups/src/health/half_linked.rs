@@ -7,7 +7,7 @@ use accord_runtime::lock::lock;
 use accord_transport::NodeId;
 
 #[derive(Default)]
-pub(crate) struct HalfLinked(Mutex<BTreeSet<NodeId>>);
+pub struct HalfLinked(Mutex<BTreeSet<NodeId>>);
 
 impl HalfLinked {
     pub fn contains(&self, node: NodeId) -> bool {

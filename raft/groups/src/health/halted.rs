@@ -9,7 +9,7 @@ use accord_storage::GroupId;
 use accord_transport::NodeId;
 
 #[derive(Default)]
-pub(crate) struct HaltedReplicas(RwLock<BTreeMap<NodeId, BTreeSet<GroupId>>>);
+pub struct HaltedReplicas(RwLock<BTreeMap<NodeId, BTreeSet<GroupId>>>);
 
 impl HaltedReplicas {
     pub fn contains(&self, group: GroupId, node: NodeId) -> bool {

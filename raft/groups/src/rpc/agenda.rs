@@ -46,7 +46,7 @@ impl Request for ReadAgenda {
     type Response = AgendaResult;
 }
 
-pub(crate) struct AgendaResult;
+pub struct AgendaResult;
 
 impl Format for AgendaResult {
     type Value = Result<QueryResult, ReadError>;

@@ -41,7 +41,7 @@ impl Request for Feed {
 /// A long poll for the events after `after`. The peer responds with an [`Update`] as soon as it has any, or with an
 /// empty one after `wait_ms`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct FollowRequest {
+pub struct FollowRequest {
     pub group: u64,
     pub after: Pos,
     pub wait_ms: u32,

@@ -83,7 +83,7 @@ impl Format for Number {
 }
 
 /// A group's id as a [`Number`].
-pub(crate) struct OneGroup;
+pub struct OneGroup;
 
 impl Format for OneGroup {
     type Value = GroupId;

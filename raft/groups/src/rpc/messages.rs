@@ -32,7 +32,7 @@ impl Request for ReadMessages {
 }
 
 /// Messages without their changes.
-pub(crate) struct PlainMessages;
+pub struct PlainMessages;
 
 impl Format for PlainMessages {
     type Value = Result<Messages, ReadError>;

@@ -74,7 +74,7 @@ fn log_id((term, next): (u64, u64)) -> Option<LogId> {
     Some(LogId { term, index })
 }
 
-pub(crate) struct PositionReports;
+pub struct PositionReports;
 
 impl Format for PositionReports {
     type Value = Vec<PositionReport>;

@@ -42,7 +42,7 @@ impl Request for QueryMessages {
 }
 
 /// The result of a read, with at most one page of messages.
-pub(crate) struct ReadResult<T>(PhantomData<T>);
+pub struct ReadResult<T>(PhantomData<T>);
 
 impl<T: Encode + Decode<()> + Send + 'static> Format for ReadResult<T> {
     type Value = Result<T, ReadError>;

@@ -12,7 +12,7 @@ use bincode::Encode;
 
 /// An era of the cluster. Eras are ordered by start time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Era {
+pub struct Era {
     /// The time of the recovery in Unix milliseconds, or 0 for the first era.
     pub since_ms: u64,
     /// The node with the authoritative copy, or the identity of a restore. Unused in the first era.

@@ -31,7 +31,7 @@ pub struct History {
 
 /// A disk's high-water mark, as last reported by its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct HighWaterMark {
+pub struct HighWaterMark {
     /// The index of the start during which the mark was reported.
     start: u64,
     /// The number of the last synced record.

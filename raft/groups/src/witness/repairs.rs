@@ -30,7 +30,7 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 
 /// The unique id of a repair. Ids are ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct RepairId {
+pub struct RepairId {
     pub(super) at_ms: u64,
     /// The node on which the command ran.
     pub(super) node: NodeId,
@@ -38,7 +38,7 @@ pub(crate) struct RepairId {
 
 /// An operator's decision to repair some channels.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Repair {
+pub struct Repair {
     pub(super) id: RepairId,
     pub(super) era: Era,
     /// The nodes' disks when the repair was requested. The repair does not cover a later disk loss.
@@ -56,7 +56,7 @@ impl Repair {
 }
 
 /// The repair records on this node, and the ids of those that each peer holds.
-pub(crate) struct Repairs {
+pub struct Repairs {
     store: Store,
     /// The number of records stored, in all eras. Writers hold this lock instead of `state`, so that readers
     /// do not wait for an fsync.

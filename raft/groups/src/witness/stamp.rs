@@ -14,7 +14,7 @@ use bincode::Encode;
 const LOOKBACK_MAX: u64 = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Stamp {
+pub struct Stamp {
     pub term: u64,
     pub index: u64,
     /// The size of one of Raft's own entries, which tells a membership from a blank entry.

@@ -47,7 +47,7 @@ impl Request for ReportDisks {
 
 /// A reported high-water mark of one node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ReportedMark {
+pub struct ReportedMark {
     pub(super) node: NodeId,
     pub(super) disk: Disk,
     pub(super) reached: HighWaterMark,

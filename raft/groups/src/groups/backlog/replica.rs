@@ -27,7 +27,7 @@ pub(super) struct Open {
 
 /// The means by which one replica reports.
 #[derive(Clone)]
-pub(crate) struct ReplicaReports {
+pub struct ReplicaReports {
     backlog: Arc<Backlog>,
     group: GroupId,
     number: u64,

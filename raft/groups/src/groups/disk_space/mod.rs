@@ -43,7 +43,7 @@ impl Request for ReportSpace {
 }
 
 /// Nodes of the first release only distinguish zero from non-zero.
-pub(crate) struct SpaceByte;
+pub struct SpaceByte;
 
 impl Format for SpaceByte {
     type Value = Space;

@@ -11,7 +11,7 @@ use crate::api::LeaderChange;
 const CHANGES_MAX: usize = 100;
 
 #[derive(Default)]
-pub(crate) struct LeaderLog(Mutex<VecDeque<LeaderChange>>);
+pub struct LeaderLog(Mutex<VecDeque<LeaderChange>>);
 
 impl LeaderLog {
     pub(super) fn push(&self, change: LeaderChange) {

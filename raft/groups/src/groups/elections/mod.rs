@@ -54,7 +54,7 @@ pub(crate) enum CampaignQueue {
     LeaderLost,
 }
 
-pub(crate) struct Elections {
+pub struct Elections {
     ctx: Arc<Context>,
     timers: Arc<Timers>,
     /// The campaign permits of each queue.

@@ -19,7 +19,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(30);
 /// The heads of followed channels. A head outlives its replica, so a followed channel can hibernate: a feed
 /// that waits for messages after the head does not wake it.
 #[derive(Default)]
-pub(crate) struct FeedHeads(Mutex<State>);
+pub struct FeedHeads(Mutex<State>);
 
 #[derive(Default)]
 struct State {

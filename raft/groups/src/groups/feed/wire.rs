@@ -41,7 +41,7 @@ impl Request for PollWatches {
 pub(crate) type WatchId = u64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct WatchUpdate {
+pub struct WatchUpdate {
     /// The list's random id.
     pub list: u64,
     /// Whether this update replaces the sender's previous list.
@@ -52,7 +52,7 @@ pub(crate) struct WatchUpdate {
 
 /// Fires once, when the peer's replica has events after `after` or has moved away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Watch {
+pub struct Watch {
     pub group: u64,
     pub after: Pos,
 }

@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The gates of one node, by leader.
 #[derive(Default)]
-pub(crate) struct Gates {
+pub struct Gates {
     by_leader: Mutex<BTreeMap<NodeId, Arc<Gate>>>,
     refused: AtomicU64,
 }

@@ -4,7 +4,7 @@ use tokio::sync::watch;
 
 /// Resolves when a retired group has released all its resources.
 #[derive(Clone)]
-pub(crate) struct Closing(watch::Receiver<()>);
+pub struct Closing(watch::Receiver<()>);
 
 /// Completes the matching [`Closing`] when dropped.
 pub struct Closed(watch::Sender<()>);

@@ -45,7 +45,7 @@ impl Deref for GroupHandle {
 }
 
 #[derive(Clone)]
-pub(crate) struct WeakGroupHandle(Weak<Group>);
+pub struct WeakGroupHandle(Weak<Group>);
 
 impl WeakGroupHandle {
     /// Returns `None` once the group has been dropped.

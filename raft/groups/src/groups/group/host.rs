@@ -11,7 +11,7 @@ use super::lane::LaneResources;
 use crate::api::Channel;
 use crate::api::ReadError;
 
-pub(crate) trait Host: Send + Sync + 'static {
+pub trait Host: Send + Sync + 'static {
     /// Opens the group's replica, after waiting for an opening permit.
     fn open<'a>(&'a self, group: &'a GroupHandle)
     -> BoxFuture<'a, Result<Arc<Replica>, ReadError>>;

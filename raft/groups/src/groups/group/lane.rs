@@ -122,14 +122,14 @@ enum Message {
 
 /// The sending side of a lane.
 #[derive(Clone)]
-pub(crate) struct LaneHandle {
+pub struct LaneHandle {
     messages: mpsc::UnboundedSender<Message>,
     waiting: Arc<LaneUsage>,
     request_timeout: Duration,
 }
 
 /// The resources that all lanes of a node share.
-pub(crate) struct LaneResources {
+pub struct LaneResources {
     /// The source of sequence numbers for this node's sessions.
     sequences: Arc<Sequences>,
     /// The memory budget for pending commands of this node's clients. `parts` is the budget for forwarded

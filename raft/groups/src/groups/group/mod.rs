@@ -513,7 +513,7 @@ impl Group {
 }
 
 /// The guard returned by [`Group::lock_replica`].
-pub(crate) struct ReplicaGuard<'a> {
+pub struct ReplicaGuard<'a> {
     _locked: MutexGuard<'a, ()>,
 }
 
@@ -556,7 +556,7 @@ impl GroupHandle {
 }
 
 /// The guard returned by [`GroupHandle::search`].
-pub(crate) struct DiscoveryGuard {
+pub struct DiscoveryGuard {
     pub group: GroupHandle,
 }
 

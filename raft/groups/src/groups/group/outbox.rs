@@ -50,10 +50,10 @@ const REWRITES_MAX: usize = 8;
 /// A pending command and its response channel.
 #[derive(Debug)]
 pub(crate) struct PendingCommand<R> {
-    pub command: EncodedCommand,
+    pub(crate) command: EncodedCommand,
     /// The time at which the command times out.
-    pub deadline: Instant,
-    pub reply: R,
+    pub(crate) deadline: Instant,
+    pub(crate) reply: R,
 }
 
 /// The final result of a command.
@@ -89,13 +89,13 @@ pub(crate) enum SendResult {
 /// A part that is ready to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct OutgoingPart {
-    pub ticket: AttemptId,
-    pub part: Bytes,
+    pub(crate) ticket: AttemptId,
+    pub(crate) part: Bytes,
 }
 
 /// Identifies one attempt to send one part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct AttemptId {
+pub struct AttemptId {
     session: SessionId,
     first: u64,
     epoch: u64,
@@ -138,7 +138,7 @@ pub struct Outbox<R> {
 pub(crate) type Completions<R> = Vec<(R, CommandOutcome)>;
 
 impl<R> Outbox<R> {
-    pub fn new(session: SessionId, is_channel: bool) -> Self {
+    pub(crate) fn new(session: SessionId, is_channel: bool) -> Self {
         Outbox {
             session,
             next_number: 1,
@@ -157,7 +157,7 @@ impl<R> Outbox<R> {
         self.keeps_results = keeps_results;
     }
 
-    pub fn push(&mut self, draft: PendingCommand<R>) {
+    pub(crate) fn push(&mut self, draft: PendingCommand<R>) {
         self.waiting.push_back(draft);
     }
 
@@ -168,7 +168,7 @@ impl<R> Outbox<R> {
 
     /// Resends all parts with an unknown result. Trailing parts that certainly reached no log return to the
     /// queue, where their commands can be batched again or rejected in time.
-    pub fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         self.epoch += 1;
         self.stalled = false;
         for flight in &mut self.flights {
@@ -198,7 +198,7 @@ impl<R> Outbox<R> {
     }
 
     /// Returns the sizes from which the gate computes the limit for a new part.
-    pub fn demand(&self) -> Demand {
+    pub(crate) fn demand(&self) -> Demand {
         let next = self.waiting.iter().take(COMMANDS_PER_PART_MAX);
         let mut sizes = next.map(|draft| draft.command.bytes_len());
         let first = PART_HEADER_BYTES + sizes.next().unwrap_or(0);
@@ -210,7 +210,7 @@ impl<R> Outbox<R> {
     }
 
     /// Returns the queued commands that are not in a part yet, oldest first.
-    pub fn waiting(&self) -> impl Iterator<Item = &PendingCommand<R>> {
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = &PendingCommand<R>> {
         self.waiting.iter()
     }
 
@@ -237,7 +237,7 @@ impl<R> Outbox<R> {
 
     /// Returns the next part to send, in order. Returns `None` if the outbox is empty, stalled or at its
     /// in-flight limit. A new part holds at most `bytes_max` bytes, but at least one command.
-    pub fn next(&mut self, now: Instant, bytes_max: usize) -> Option<OutgoingPart> {
+    pub(crate) fn next(&mut self, now: Instant, bytes_max: usize) -> Option<OutgoingPart> {
         if self.stalled {
             return None;
         }
@@ -262,13 +262,13 @@ impl<R> Outbox<R> {
     }
 
     /// Whether any command still has to be sent or resent.
-    pub fn has_more(&self) -> bool {
+    pub(crate) fn has_more(&self) -> bool {
         let waits = |flight: &InFlightPart<R>| flight.in_flight_epoch.is_none();
         !self.waiting.is_empty() || self.flights.iter().any(waits)
     }
 
     /// Returns the encoded part of an attempt, unless the part is already complete.
-    pub fn part(&self, ticket: AttemptId) -> Option<&Bytes> {
+    pub(crate) fn part(&self, ticket: AttemptId) -> Option<&Bytes> {
         let flight = &self.flights[self.position(ticket)?];
         Some(&flight.part)
     }
@@ -306,7 +306,11 @@ impl<R> Outbox<R> {
     }
 
     /// Completes the commands that have timed out, and abandons the session if a part is too old.
-    pub fn expire(&mut self, now: Instant, above: impl FnOnce(u128) -> u128) -> Completions<R> {
+    pub(crate) fn expire(
+        &mut self,
+        now: Instant,
+        above: impl FnOnce(u128) -> u128,
+    ) -> Completions<R> {
         let mut answers = Completions::new();
         // Commands are queued in arrival order and share one timeout, so their deadlines are sorted.
         while self
@@ -348,7 +352,7 @@ impl<R> Outbox<R> {
     }
 
     /// Completes all pending commands at shutdown.
-    pub fn close(&mut self) -> Completions<R> {
+    pub(crate) fn close(&mut self) -> Completions<R> {
         let waiting = self
             .waiting
             .drain(..)

@@ -31,7 +31,7 @@ const COMMAND_BYTES: usize = 64;
 /// The memory of a written key and its value, besides their texts.
 const STATE_WRITE_BYTES: usize = 128;
 
-pub(crate) struct DeliveryBuffer {
+pub struct DeliveryBuffer {
     ctx: Arc<Context>,
     group: GroupId,
     timers: Arc<Timers>,

@@ -27,7 +27,7 @@ pub enum Penalty {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Candidate {
+pub struct Candidate {
     pub node: NodeId,
     pub handicap: Penalty,
     /// The round-trip time to the farthest node of the candidate's nearest quorum, if measured.

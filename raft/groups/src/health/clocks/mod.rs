@@ -28,7 +28,7 @@ use judge::effective_offset;
 const MICROS_PER_SECOND: f64 = 1_000_000.0;
 
 /// This node's view of the cluster's time.
-pub(crate) struct Clocks {
+pub struct Clocks {
     pub node: NodeId,
     pub known: Mutex<ClockState>,
     /// Notified when this node's clock has jumped since the last poll.
@@ -37,7 +37,7 @@ pub(crate) struct Clocks {
 
 /// The results of the last poll.
 #[derive(Default)]
-pub(crate) struct ClockState {
+pub struct ClockState {
     /// The offset of the median clock.
     pub agreed: Option<i64>,
     /// The offset that this node's clock is checked against. It is known before any peer's clock is.

@@ -20,7 +20,7 @@ use super::vitals::report::Slowness;
 const VALID_FOR: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(crate) struct ReportTable {
+pub struct ReportTable {
     reports: Mutex<BTreeMap<NodeId, (Instant, Arc<Report>)>>,
     /// Whether this node has resigned. Its report announces the resignation after a short delay.
     has_resigned: AtomicBool,

@@ -69,7 +69,7 @@ pub(crate) struct Basis {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Offer {
+pub enum Offer {
     Nothing,
     Copy(Rank),
     /// The group may already have run in this era, so no old copy can be used.
@@ -78,7 +78,7 @@ pub(crate) enum Offer {
 
 /// The end of a copy's log. The greatest is the most advanced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
-pub(crate) struct Rank {
+pub struct Rank {
     pub era: Era,
     pub term: u64,
     pub index: u64,
