@@ -68,6 +68,24 @@ const RULES: &[Rule] = &[
         tests_too: false,
     },
     Rule {
+        statement: "`raft/consensus` names no application command.",
+        // Code needs one of these to decode, encode or inspect a command.
+        words: &[
+            "Command",
+            "EncodedCommand",
+            "ToCommand",
+            "Operation",
+            "ChannelOp",
+            "DirectoryOp",
+        ],
+        packages: &[],
+        // The suite is compiled only for tests.
+        forbidden_in: |path| {
+            path.starts_with("raft/consensus/src/") && !path.ends_with("/openraft/suite.rs")
+        },
+        tests_too: false,
+    },
+    Rule {
         statement: "Only `storage` names RocksDB.",
         words: &["rocksdb", "librocksdb_sys"],
         packages: &["rocksdb", "librocksdb-sys"],

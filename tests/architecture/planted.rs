@@ -57,6 +57,11 @@ fn a_forbidden_name_in_code_is_found_with_its_line() {
         "use rocksdb::DB;",
         &["raft/cluster/src/a.rs:1 names `rocksdb`"],
     );
+    check(
+        "raft/consensus/src/a.rs",
+        "use directory::Command::*;",
+        &["raft/consensus/src/a.rs:1 names `Command`"],
+    );
     check("storage/tests/a.rs", "use rocksdb::DB;", &[]);
     check(
         "storage/src/a.rs",

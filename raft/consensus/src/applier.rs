@@ -13,14 +13,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use accord_machine::AgendaSummary;
-use accord_machine::Applied;
-use accord_machine::Batch;
 use accord_machine::Committed;
 use accord_machine::Kind;
 use accord_machine::Machine;
 use accord_machine::Overlay;
 use accord_machine::Pos;
-use accord_machine::Response;
 use accord_machine::View;
 use accord_machine::channel;
 use accord_machine::directory;
@@ -322,7 +319,7 @@ impl Applier {
             .apply(overlay, index, batch)
             .map_err(io::Error::other)?;
         // Before a client can know of the entry, so that an erasure that it then requests includes it.
-        if leaves_text(self.kind, batch, &applied) {
+        if self.machine.leaves_text(batch, &applied) {
             let wake_up = self.group.queue_review(&storage::LogSpan {
                 first: index,
                 last: index,
@@ -411,62 +408,6 @@ fn raise_format_if_due(group: &storage::Group, rows: &dyn View) -> io::Result<bo
         group.raise_format();
     }
     Ok(is_due)
-}
-
-/// Returns whether an applied batch may have left text for erasure to remove.
-fn leaves_text(kind: Kind, batch: &[u8], applied: &Applied) -> bool {
-    use directory::Command::*;
-    if kind == Kind::Channel {
-        return channel::leaves_text(batch, applied);
-    }
-    let only_adds = |(command, response): (directory::Command<'_>, &Response)| {
-        // Every node proposes this in its round. A late duplicate must not make another round necessary.
-        if matches!(command, ForgetNames(_)) {
-            return *response != Response::of::<directory::ForgetNames>(&Ok(()));
-        }
-        matches!(
-            command,
-            CreateServer(_)
-                | CountCall(_)
-                | Subscribe(_)
-                | Unsubscribe(_)
-                | AcknowledgeDeletion(_)
-                | CreateChannel(_)
-                | CreateChannelAvoiding(_)
-                | SetNodes(_)
-                | RaiseLevel(_)
-                | ChangeRule(_)
-                | CreateWithMembers(_)
-                | ChangeMember(_)
-                | MarkRead(_)
-                | ChangeBan(_)
-                | FinishBanCopies(_)
-                | Cluster(_)
-                | Reconcile(_)
-                | Undrain(_)
-                | Replace(_)
-                | RecordBackup(_)
-                | AddToServer(_)
-                | CreateInvite(_)
-                | AcceptInvite(_)
-                | SetBlock(directory::SetBlock { is_on: true, .. })
-                | CreateServerWith(_)
-                | CreateAdmitting(_)
-                | AdmitMember(_)
-                | SetPreferences(_)
-                | ContinueUserDeletion(
-                    directory::ContinueUserDeletion::Scanned(_)
-                        | directory::ContinueUserDeletion::Erased { .. }
-                )
-        )
-    };
-    Batch::read(batch).is_ok_and(|batch| {
-        let mut parts = batch.parts().iter().zip(applied.by_part());
-        !parts.all(|(part, (_, responses))| {
-            let commands = part.commands().into_iter().flatten();
-            commands.zip(responses).all(only_adds)
-        })
-    })
 }
 
 fn progress_of(group: &storage::Group, machine: &Machine) -> Progress {

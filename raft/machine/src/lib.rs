@@ -232,6 +232,15 @@ impl Machine {
         }
     }
 
+    /// Returns whether an applied batch may have left text for erasure to remove.
+    #[must_use]
+    pub fn leaves_text(&self, payload: &[u8], applied: &Applied) -> bool {
+        match self {
+            Self::Directory(_) => directory::leaves_text(payload, applied),
+            Self::Channel(_) => channel::leaves_text(payload, applied),
+        }
+    }
+
     /// Returns a summary of the group's agenda. The directory's agenda is always empty.
     #[must_use]
     pub fn agenda_summary(&self) -> AgendaSummary {

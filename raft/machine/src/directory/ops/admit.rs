@@ -73,6 +73,8 @@ impl Operation for CreateServerWith<'_> {
 }
 
 impl DirectoryOp for CreateServerWith<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn names<'o>(&self, server: &'o mut Server) -> Option<(&'o mut String, &str)> {
         self.server.names(server)
     }
@@ -117,6 +119,8 @@ impl Operation for CreateAdmitting<'_> {
 }
 
 impl DirectoryOp for CreateAdmitting<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn names<'o>(&self, channel: &'o mut Channel) -> Option<(&'o mut String, &str)> {
         self.creation.names(channel)
     }
@@ -228,6 +232,8 @@ impl Operation for AdmitMember<'_> {
 }
 
 impl DirectoryOp for AdmitMember<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, rows: &dyn View) -> Result<bool, MachineError> {
         self.change.is_within_limits(rows)
     }

@@ -70,6 +70,8 @@ impl Operation for CountCall {
 }
 
 impl DirectoryOp for CountCall {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         self.0.record(state.rows, state.head.clock_ms).map(Ok)
     }

@@ -52,6 +52,8 @@ impl Operation for RecordBackup {
 }
 
 impl DirectoryOp for RecordBackup {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let mut backups = Backups::of(state.rows)?;
         match *self {

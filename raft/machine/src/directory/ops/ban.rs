@@ -50,6 +50,8 @@ impl Operation for ChangeBan<'_> {
 }
 
 impl DirectoryOp for ChangeBan<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.user.len() <= USERNAME_BYTES_MAX)
     }
@@ -93,6 +95,8 @@ impl Operation for FinishBanCopies {
 }
 
 impl DirectoryOp for FinishBanCopies {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let mut copies = ban_copies::of(state.rows, self.group)?;
         if copies.first().is_some_and(|it| it.number <= self.through) {

@@ -4,7 +4,7 @@ use bincode::{BorrowDecode, Encode};
 
 use super::{DirectoryOp, State};
 use crate::directory::{PEOPLE_LEVEL, RuleRejection, USERNAME_BYTES_MAX, blocks};
-use crate::{ApplyResult, MachineError, Operation, View};
+use crate::{ApplyResult, MachineError, Operation, Response, View};
 
 /// Sets or lifts a block. It is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
@@ -21,6 +21,10 @@ impl Operation for SetBlock<'_> {
 }
 
 impl DirectoryOp for SetBlock<'_> {
+    fn leaves_text(&self, _: &Response) -> bool {
+        !self.is_on
+    }
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.blocker.len().max(self.blocked.len()) <= USERNAME_BYTES_MAX)
     }

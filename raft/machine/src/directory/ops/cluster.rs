@@ -31,6 +31,8 @@ impl Operation for SetNodes<'_> {
 }
 
 impl DirectoryOp for SetNodes<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, rows: &dyn View) -> Result<bool, MachineError> {
         let mut all_nodes = node_rows(rows)?;
         for (id, _) in &self.nodes {
@@ -89,6 +91,8 @@ impl Operation for RaiseLevel {
 }
 
 impl DirectoryOp for RaiseLevel {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         if self.level > level(state.rows)? {
             put(state.rows, keys::level(), LEVEL_VERSION, &self.level);

@@ -31,6 +31,8 @@ impl Operation for CreateServer<'_> {
 }
 
 impl DirectoryOp for CreateServer<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn names<'o>(&self, server: &'o mut Server) -> Option<(&'o mut String, &str)> {
         Some((&mut server.name, self.name))
     }
@@ -91,6 +93,8 @@ impl Operation for CreateChannel<'_> {
 }
 
 impl DirectoryOp for CreateChannel<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn names<'o>(&self, channel: &'o mut Channel) -> Option<(&'o mut String, &str)> {
         Some((&mut channel.name, self.name))
     }
@@ -112,6 +116,8 @@ impl Operation for CreateChannelAvoiding<'_> {
 }
 
 impl DirectoryOp for CreateChannelAvoiding<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn names<'o>(&self, channel: &'o mut Channel) -> Option<(&'o mut String, &str)> {
         self.channel.names(channel)
     }

@@ -8,7 +8,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 use super::{DirectoryOp, State};
 use crate::directory::departures::{self, DEPARTURES_KEPT};
 use crate::directory::{CHECKED_LEVEL, keys, members, rules};
-use crate::{ApplyResult, MachineError, Operation, View};
+use crate::{ApplyResult, MachineError, Operation, Response, View};
 
 /// Deletes the entries with these numbers. The command itself holds no name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, BorrowDecode)]
@@ -69,6 +69,11 @@ impl Operation for ForgetNames {
 }
 
 impl DirectoryOp for ForgetNames {
+    /// Every node proposes this in its round. A late duplicate must not make another round necessary.
+    fn leaves_text(&self, response: &Response) -> bool {
+        *response == Response::of::<Self>(&Ok(()))
+    }
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.rules.len() as u64 <= rules::CHANGES_KEPT
             && self.relations.len() as u64 <= members::CHANGES_KEPT

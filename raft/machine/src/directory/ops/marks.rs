@@ -57,6 +57,8 @@ impl Operation for MarkRead<'_> {
 }
 
 impl DirectoryOp for MarkRead<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.marks().count() <= MARKS_PER_COMMAND_MAX
             && self

@@ -37,6 +37,8 @@ impl Operation for CreateWithMembers<'_> {
 }
 
 impl DirectoryOp for CreateWithMembers<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn names<'o>(&self, channel: &'o mut Channel) -> Option<(&'o mut String, &str)> {
         self.channel.names(channel)
     }
@@ -94,6 +96,8 @@ impl Operation for ChangeMember<'_> {
 }
 
 impl DirectoryOp for ChangeMember<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.user.len() <= USERNAME_BYTES_MAX)
     }
@@ -124,6 +128,8 @@ impl Operation for SetPreferences<'_> {
 }
 
 impl DirectoryOp for SetPreferences<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.user.len() <= USERNAME_BYTES_MAX)
     }

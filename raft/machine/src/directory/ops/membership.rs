@@ -38,6 +38,8 @@ impl Operation for Cluster<'_> {
 }
 
 impl DirectoryOp for Cluster<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         self.apply_once(state, |roster| roster.change(&self.change))
     }
@@ -93,6 +95,8 @@ impl Operation for Undrain<'_> {
 }
 
 impl DirectoryOp for Undrain<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let (key, change) = (self.key, ClusterChange::Undrain(self.node));
         Cluster { key, change }.apply_once(state, |roster| roster.undrain(self.node))
@@ -136,6 +140,8 @@ impl Operation for Reconcile {
 }
 
 impl DirectoryOp for Reconcile {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         let fits = |it: &Addresses| it.api.len().max(it.peer.len()) <= ADDRESS_BYTES_MAX;
         Ok(match self {

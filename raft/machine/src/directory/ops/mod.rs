@@ -44,7 +44,8 @@ use super::{Head, keys};
 use crate::operation::commands;
 use crate::session::{Executed, SessionCommand, StoredResult};
 use crate::{
-    ApplyResult, EncodedResult, MachineError, OpResult, Operation, Overlay, Response, View,
+    Applied, ApplyResult, Batch, EncodedResult, MachineError, OpResult, Operation, Overlay,
+    Response, View,
 };
 
 commands! {
@@ -98,6 +99,14 @@ commands! {
 
 /// An operation on the directory.
 pub trait DirectoryOp: Operation {
+    /// Whether the operation may delete or replace a name or a text, which erasure must then remove from the files.
+    const LEAVES_TEXT: bool = true;
+
+    /// Replaces [`Self::LEAVES_TEXT`] if the answer depends on the operation's fields or its result.
+    fn leaves_text(&self, _response: &Response) -> bool {
+        Self::LEAVES_TEXT
+    }
+
     /// Checks the limits that keep rows and results small. The proposing node has validated the operation,
     /// so a violation gets the response [`Response::Malformed`].
     ///
@@ -151,6 +160,18 @@ impl<'a> SessionCommand<'a> for Command<'a> {
             StoredResult::Unnamed(_) | StoredResult::Posted { .. } => None,
         }
     }
+}
+
+/// Returns whether any command of an applied batch [leaves text](DirectoryOp::leaves_text).
+pub(crate) fn leaves_text(payload: &[u8], applied: &Applied) -> bool {
+    Batch::read(payload).is_ok_and(|batch| {
+        let mut parts = batch.parts().iter().zip(applied.by_part());
+        parts.any(|(part, (_, responses))| {
+            let commands = part.commands::<Command<'_>>().into_iter().flatten();
+            let mut answered = commands.zip(responses);
+            answered.any(|(command, response)| dispatch!(command, it => it.leaves_text(response)))
+        })
+    })
 }
 
 fn respond<O: DirectoryOp>(

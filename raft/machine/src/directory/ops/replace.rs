@@ -46,6 +46,8 @@ impl Operation for Replace {
 }
 
 impl DirectoryOp for Replace {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let (rows, node) = (&mut *state.rows, self.node);
         let Some(mut roster) = roster::of(rows)?.filter(|it| it.revision == self.revision) else {

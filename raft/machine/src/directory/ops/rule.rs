@@ -27,6 +27,8 @@ impl Operation for ChangeRule<'_> {
 }
 
 impl DirectoryOp for ChangeRule<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, rows: &dyn View) -> Result<bool, MachineError> {
         Ok(match level(rows)? >= MEMBERS_LEVEL {
             true => self.user.len() <= USERNAME_BYTES_MAX,

@@ -30,6 +30,8 @@ impl Operation for AddToServer<'_> {
 }
 
 impl DirectoryOp for AddToServer<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.user.len() <= USERNAME_BYTES_MAX)
     }
@@ -124,6 +126,8 @@ impl Operation for CreateInvite {
 }
 
 impl DirectoryOp for CreateInvite {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         let creator = self.invite.created_by.as_ref();
         Ok(creator.is_none_or(|user| user.len() <= USERNAME_BYTES_MAX))
@@ -188,6 +192,8 @@ impl Operation for AcceptInvite<'_> {
 }
 
 impl DirectoryOp for AcceptInvite<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         Ok(self.user.len() <= USERNAME_BYTES_MAX)
     }

@@ -37,6 +37,8 @@ impl Operation for Subscribe<'_> {
 }
 
 impl DirectoryOp for Subscribe<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn is_within_limits(&self, _: &dyn View) -> Result<bool, MachineError> {
         let endpoint = self.selection.endpoint.as_deref().unwrap_or_default();
         Ok(self.name.len().max(endpoint.len()) <= NAME_BYTES_MAX)
@@ -105,6 +107,8 @@ impl Operation for Unsubscribe<'_> {
 }
 
 impl DirectoryOp for Unsubscribe<'_> {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let mut all = subscriptions::list(state.rows, self.server)?;
         if let Some(index) = all.iter().position(|it| it.name == self.name) {
@@ -139,6 +143,8 @@ impl Operation for AcknowledgeDeletion {
 }
 
 impl DirectoryOp for AcknowledgeDeletion {
+    const LEAVES_TEXT: bool = false;
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         let scope = subscriptions::scope_of(self.server);
         let key = keys::undelivered(scope, &self.subscription, Some(self.group));

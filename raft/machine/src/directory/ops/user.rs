@@ -5,7 +5,7 @@ use bincode::{BorrowDecode, Encode};
 use super::{DirectoryOp, State};
 use crate::directory::user_deletions::{self, Removed, UserDeletionRejection};
 use crate::directory::{PEOPLE_LEVEL, USERNAME_BYTES_MAX};
-use crate::{ApplyResult, MachineError, NoRejection, Operation, ScanCursor, View};
+use crate::{ApplyResult, MachineError, NoRejection, Operation, Response, ScanCursor, View};
 
 /// Queues a deletion, removes the display name, and bans the user until the deletion has finished. A repeat changes
 /// nothing until then.
@@ -66,6 +66,10 @@ impl Operation for ContinueUserDeletion {
 }
 
 impl DirectoryOp for ContinueUserDeletion {
+    fn leaves_text(&self, _: &Response) -> bool {
+        !matches!(self, Self::Scanned(_) | Self::Erased { .. })
+    }
+
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
         match self {
             Self::Scanned(it) => {
