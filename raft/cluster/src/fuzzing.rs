@@ -37,6 +37,7 @@ pub fn machine_batch(bytes: &[u8]) {
     let Some((kind, payload)) = bytes.split_first() else {
         return;
     };
+    accord_machine::fields::testing::check_round_trip(payload);
     let kind = match kind % 2 {
         0 => Kind::Channel,
         _ => Kind::Directory,

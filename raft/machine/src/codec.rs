@@ -9,6 +9,7 @@
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
+use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
 use bincode::{Decode as _, Encode as _};
 use thiserror::Error;
@@ -31,6 +32,9 @@ const RECORD_CAPACITY_BYTES: usize = 64;
 /// The tag that follows the two of an `Option`.
 const ADDED_TAG: u8 = 2;
 
+/// The first byte of an optional field. No varint starts with it, and no UTF-8 text contains it.
+pub(super) const FIELD_MARKER: u8 = 0xff;
+
 /// The first byte of a varint that continues with a `u16`. Smaller bytes are the value itself.
 const VARINT_U16: u8 = 251;
 
@@ -47,6 +51,29 @@ pub(super) fn encode(value: &impl bincode::Encode) -> Vec<u8> {
 /// Encodes a value at the start of `bytes`, and returns its length. Returns `None` if it does not fit.
 pub(super) fn encode_within(value: &impl bincode::Encode, bytes: &mut [u8]) -> Option<usize> {
     bincode::encode_into_slice(value, bytes, CONFIG).ok()
+}
+
+/// Returns the highest feature level of the optional fields that are set anywhere in `value`, or 0. It copies nothing.
+pub(super) fn fields_level(value: &impl bincode::Encode) -> u32 {
+    let mut level = FieldsLevel(0);
+    bincode::encode_into_writer(value, &mut level, CONFIG).expect("this writer never fails");
+    level.0.into()
+}
+
+/// A writer that keeps only the level in the headers of optional fields.
+///
+/// A header is a write of three bytes that starts with the marker. No integer, id or text is. A string of three
+/// arbitrary bytes could be, so commands have none. It could only raise the level, which refuses the command.
+struct FieldsLevel(u8);
+
+impl Writer for FieldsLevel {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        if let [FIELD_MARKER, level, _tag] = *bytes {
+            self.0 = self.0.max(level);
+        }
+        Ok(())
+    }
 }
 
 /// Decodes a value that must fill `bytes` exactly.
@@ -77,7 +104,7 @@ pub(super) fn split_str(bytes: &[u8]) -> Option<(&str, &[u8])> {
 }
 
 /// Encodes `added` and then `first`, in a type whose released form starts with the optional field `first`. Without
-/// `added`, the bytes are the released ones.
+/// `added`, the bytes are the released ones. Only level 11 uses this format; later fields use [`crate::fields`].
 pub(super) fn encode_added<T: bincode::Encode>(
     added: Option<&T>,
     first: Option<&T>,

@@ -22,6 +22,7 @@ mod codec;
 pub mod directory;
 #[cfg(test)]
 mod expect;
+pub mod fields;
 pub mod keyed_id;
 pub mod names;
 mod operation;

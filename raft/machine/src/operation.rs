@@ -3,12 +3,12 @@
 use bincode::{Decode, Encode};
 
 use crate::directory::FIRST_LEVEL;
-use crate::{EncodedCommand, MachineError};
+use crate::{EncodedCommand, MachineError, codec};
 
 /// A command with its own output and rejection types.
 ///
-/// Its fields are encoded by position, so a released operation never gains or loses a field. Add a new
-/// operation instead.
+/// Its fields are encoded by position, so a released operation loses none, and gains only
+/// [optional fields](crate::optional_fields).
 pub trait Operation: ToCommand {
     /// The lowest feature level at which the operation may be proposed. An older program cannot decode it,
     /// and would discard the whole part that contains it.
@@ -27,6 +27,11 @@ pub trait Operation: ToCommand {
     /// An enum of the reasons for which the state machine rejects the operation.
     type Rejection: Encode + Decode<()>;
 
+    /// Returns [`Self::LEVEL`], or the higher level of an optional field that is set, however deeply it is nested.
+    fn required_level(&self) -> u32 {
+        Self::LEVEL.max(codec::fields_level(&self))
+    }
+
     /// Whether the operation deletes data or makes that possible. Only such operations run on full disks.
     fn frees_space(&self) -> bool {
         false
@@ -35,7 +40,7 @@ pub trait Operation: ToCommand {
 
 /// Encodes an operation as a command of its group. Listing the operation in the group's `Command` enum
 /// implements this trait.
-pub trait ToCommand {
+pub trait ToCommand: Encode {
     fn to_command(&self) -> EncodedCommand;
 }
 

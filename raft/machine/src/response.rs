@@ -259,6 +259,7 @@ mod tests {
     };
 
     /// An operation without released tags, as every new one is.
+    #[derive(Encode)]
     struct Newer;
 
     impl ToCommand for Newer {

@@ -83,7 +83,7 @@ impl Node {
     ) -> BoxFuture<'a, ExecuteResult<O>> {
         let group = group.clone();
         Box::pin(async move {
-            self.require_level(O::LEVEL).await?;
+            self.require_level(operation.required_level()).await?;
             self.submit_to(&group, operation, Overload::Wait).await
         })
     }
@@ -126,7 +126,7 @@ impl Node {
         overload: Overload,
         charge: &mut Option<Box<Charge>>,
     ) -> Result<oneshot::Receiver<CommandOutcome>, WriteError> {
-        self.check_level(O::LEVEL)?;
+        self.check_level(operation.required_level())?;
         if !O::RUNS_WHILE_DRAINING {
             self.check_serving()?;
         }

@@ -1,7 +1,7 @@
 //! Messages with more than text: data, mentions, a thread, a stream, an earlier timestamp, or a predecessor.
 //!
-//! A released operation cannot gain fields, so [`Extended`] wraps it. A message without extras uses the released
-//! operation, which every feature level supports.
+//! [`Extended`] wraps the operation that adds the message. A message without extras uses the plain operation, which
+//! every feature level supports. New optional fields of a post belong in [`Extras`].
 
 use accord_types::Order;
 use bincode::de::BorrowDecoder;
