@@ -3,71 +3,60 @@
 
 use serde_json::Value;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restriction {
-    Allow,
-    Banned,
-    DeliverAt,
-    Direct,
-    DryRun,
-    Era,
-    Follows,
-    If,
-    IfMatch,
-    /// An HTTP precondition that no write supports.
-    Precondition,
-    Members,
-    MembersOnly,
-    Private,
-    /// `quota`, or one of its sizes outside of it.
-    Quota,
-    Retention,
-    /// A field of `retention`, outside of it.
-    RetentionLimit,
-    /// `server` or `channel`, which narrow the rights in a token. They restrict only grants, bans and members.
-    Scope,
-    Username,
-    Users,
+/// Declares each restriction with its names, and the advice that its refusal gives.
+macro_rules! restrictions {
+    ($($(#[$meta:meta])* $variant:ident [$($name:literal),+] => $advice:expr,)+) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Restriction {
+            $($(#[$meta])* $variant,)+
+        }
+
+        const NAMES: &[(&str, Restriction)] = &[$($(($name, Restriction::$variant),)+)+];
+
+        impl Restriction {
+            fn advice(self) -> &'static str {
+                match self {
+                    $(Restriction::$variant => $advice,)+
+                }
+            }
+        }
+    };
 }
 
-const NAMES: [(&str, Restriction); 34] = [
-    ("allow", Restriction::Allow),
-    ("banned", Restriction::Banned),
-    ("channel", Restriction::Scope),
-    ("deliver_at", Restriction::DeliverAt),
-    ("direct", Restriction::Direct),
-    ("dry_run", Restriction::DryRun),
-    ("era", Restriction::Era),
-    ("follows", Restriction::Follows),
-    ("if", Restriction::If),
-    ("max_age_ms", Restriction::RetentionLimit),
-    ("max_messages", Restriction::RetentionLimit),
-    ("members", Restriction::Members),
-    ("members_only", Restriction::MembersOnly),
-    ("private", Restriction::Private),
-    ("quota", Restriction::Quota),
-    ("retention", Restriction::Retention),
-    ("server", Restriction::Scope),
-    ("stored_bytes", Restriction::Quota),
-    ("username", Restriction::Username),
-    ("users", Restriction::Users),
-    ("write_bytes_per_second", Restriction::Quota),
-    // Headers.
-    ("Accord-Era", Restriction::Era),
-    ("If-Match", Restriction::IfMatch),
-    ("If-None-Match", Restriction::Precondition),
-    ("If-Unmodified-Since", Restriction::Precondition),
-    // The spellings of the client libraries, the command line and other APIs.
-    ("deliver-at", Restriction::DeliverAt),
-    ("deliverAt", Restriction::DeliverAt),
-    ("dry-run", Restriction::DryRun),
-    ("dryRun", Restriction::DryRun),
-    ("if_match", Restriction::IfMatch),
-    ("ifMatch", Restriction::IfMatch),
-    ("maxAgeMs", Restriction::RetentionLimit),
-    ("maxMessages", Restriction::RetentionLimit),
-    ("membersOnly", Restriction::MembersOnly),
-];
+// The names include headers, and the spellings of the client libraries, the command line and other APIs.
+restrictions! {
+    Allow ["allow"] => "Set a user's rights in the body of PUT …/grants/USER.",
+    Banned ["banned"] => "Ban a user with PUT …/bans/USER, and lift the ban with DELETE.",
+    DeliverAt ["deliver_at", "deliver-at", "deliverAt"] => "Schedule a message in the body of POST …/messages.",
+    Direct ["direct"] => USE_DIRECT,
+    DryRun ["dry_run", "dry-run", "dryRun"] =>
+        "Only a PATCH of a server or channel, and changes of nodes and replicas, take ?dry_run=true.",
+    Era ["era", "Accord-Era"] => "An era is a string that belongs to one channel.",
+    Follows ["follows"] => "It is a field of a new message.",
+    If ["if"] => "It is a field of a transaction, which can also post a message.",
+    IfMatch ["If-Match", "if_match", "ifMatch"] => USE_IF_MATCH,
+    /// An HTTP precondition that no write supports.
+    Precondition ["If-None-Match", "If-Unmodified-Since"] => USE_IF_MATCH,
+    Members ["members"] => "Name members in the body that creates a channel, or use PUT …/members/USER.",
+    MembersOnly ["members_only", "membersOnly"] =>
+        "Set \"members_only\" in the body that creates or updates a server.",
+    Private ["private"] => "Only the body that creates a channel decides whether it is private.",
+    /// `quota`, or one of its sizes outside of it.
+    Quota ["quota", "stored_bytes", "write_bytes_per_second"] =>
+        "Set \"quota\" in the body of a PATCH of the server.",
+    Retention ["retention"] => USE_RETENTION,
+    /// A field of `retention`, outside of it.
+    RetentionLimit ["max_age_ms", "max_messages", "maxAgeMs", "maxMessages"] => USE_RETENTION,
+    /// `server` or `channel`, which narrow the rights in a token. They restrict only grants, bans and members.
+    Scope ["channel", "server"] => "The path selects the server and the channel.",
+    Username ["username"] =>
+        "It differs from the user of this request or socket, which the URL or the token selects.",
+    Users ["users"] => USE_DIRECT,
+}
+
+const USE_DIRECT: &str = "Open a direct conversation with POST …/direct. Its users are fixed.";
+const USE_IF_MATCH: &str = "For a conditional write, use the header If-Match on POST …/messages, or \"if\" in a transaction.";
+const USE_RETENTION: &str = "Set \"retention\" in the body of a PATCH of the server or channel.";
 
 /// The part of a request that holds a restriction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,39 +122,5 @@ impl Misplaced {
         };
         let (name, advice) = (self.name, self.restriction.advice());
         format!("This write cannot apply the {place} \"{name}\"; nothing was written. {advice}")
-    }
-}
-
-impl Restriction {
-    fn advice(self) -> &'static str {
-        use Restriction::*;
-        match self {
-            Allow => "Set a user's rights in the body of PUT …/grants/USER.",
-            Banned => "Ban a user with PUT …/bans/USER, and lift the ban with DELETE.",
-            DeliverAt => "Schedule a message in the body of POST …/messages.",
-            Direct | Users => "Open a direct conversation with POST …/direct. Its users are fixed.",
-            DryRun => {
-                "Only a PATCH of a server or channel, and changes of nodes and replicas, take ?dry_run=true."
-            }
-            Era => "An era is a string that belongs to one channel.",
-            Follows => "It is a field of a new message.",
-            If => "It is a field of a transaction, which can also post a message.",
-            IfMatch | Precondition => {
-                "For a conditional write, use the header If-Match on POST …/messages, or \"if\" in a transaction."
-            }
-            Members => {
-                "Name members in the body that creates a channel, or use PUT …/members/USER."
-            }
-            MembersOnly => "Set \"members_only\" in the body that creates or updates a server.",
-            Private => "Only the body that creates a channel decides whether it is private.",
-            Quota => "Set \"quota\" in the body of a PATCH of the server.",
-            Retention | RetentionLimit => {
-                "Set \"retention\" in the body of a PATCH of the server or channel."
-            }
-            Scope => "The path selects the server and the channel.",
-            Username => {
-                "It differs from the user of this request or socket, which the URL or the token selects."
-            }
-        }
     }
 }

@@ -56,6 +56,8 @@ pub enum Need {
     List,
     Read,
     Write,
+    /// Like `Write`, but a removal is routine, so it is not audited.
+    React,
     /// Requires `write`. The guard charges the append limit instead of the request limit, so the handler
     /// charges nothing.
     Append,
@@ -144,8 +146,7 @@ pub async fn guard(
     }
     let admitted = admitted.and_then(|()| Ok(caller.begin_request(&app.access)?));
     let manages = need.is_administrative() && !method.is_safe();
-    // Removing a reaction is routine, and would crowd the audit log.
-    let deletes = method == Method::DELETE && !uri.path().contains("/reactions/");
+    let deletes = method == Method::DELETE && need != Need::React;
     let administers = admitted.is_ok() && (manages || deletes || need.changes_relations());
     let respond = async move {
         let (mut response, caller) = match admitted {
@@ -325,7 +326,7 @@ async fn authorize(
         Need::Socket => {
             socket::required_right(Query::parse(head.uri.query())?.flag("receive", true)?)
         }
-        Need::Write | Need::Append | Need::Signal => Right::Write,
+        Need::Write | Need::React | Need::Append | Need::Signal => Right::Write,
         Need::Operate | Need::Create if caller.is_open => Right::Write,
         Need::Create if caller.may_create(access, scope) => return Ok(()),
         Need::Create => Right::Create,

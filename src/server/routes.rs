@@ -1,13 +1,17 @@
-//! All routes, each with the authorization that it requires and the inputs that it applies. Routes are added only
-//! here, so every route has a guard, and every write refuses the restrictions that it does not list.
+//! All routes. A route's line declares everything that the middleware does for it: [`Need`] selects the right, the
+//! rate limit and the audit, and [`Takes`] the restrictions that it applies. Routes are added only here, so every
+//! route has a guard, and every write refuses the restrictions that it does not list.
 
 use std::sync::Arc;
 
 use axum::Router;
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::middleware::from_fn_with_state;
+use axum::response::Response;
 use axum::routing::MethodFilter as Method;
 use axum::routing::on;
+use futures_util::future::BoxFuture;
 
 use super::directory_writes;
 use super::guard;
@@ -33,7 +37,8 @@ use crate::api::reads;
 use crate::api::restrictions;
 use crate::api::restrictions::Inputs;
 use crate::api::restrictions::Takes;
-use crate::api::restrictions::Takes::{AllowImport, Author, DryRun, Era, IfMatch, Json, User};
+use crate::api::restrictions::Takes::{Author, IfMatch, Json, Parameter, User, Writes};
+use crate::api::restrictions::Target::{Ban, Block, Direct, Job, NewChannel, Object, Relation};
 use crate::api::rules;
 use crate::api::scheduled;
 use crate::api::scrub;
@@ -47,6 +52,9 @@ use crate::api::web;
 use crate::api::work;
 use crate::ops::app::App;
 use crate::socket;
+
+const DRY_RUN: Takes = Parameter("dry_run");
+const ERA: Takes = Parameter("era");
 
 /// Returns all routes. Keep each on one line: `tests/it/access` parses this file and tries every route with
 /// every right and every restriction.
@@ -69,12 +77,12 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::POST, "/api/cluster/upgrade", Need::Operate, cluster::finalize_upgrade, &[])
         .add(Method::POST, "/api/cluster/erase", Need::Administer, cluster::erase, &[])
         .add(Method::POST, "/api/cluster/scrub", Need::Administer, scrub::request, &[])
-        .add(Method::POST, "/api/cluster/nodes", Need::Administer, membership::add, &[Json, DryRun])
-        .add(Method::DELETE, "/api/cluster/nodes/{node}", Need::Administer, membership::remove, &[DryRun])
-        .add(Method::PUT, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::drain, &[DryRun])
-        .add(Method::DELETE, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::undrain, &[DryRun])
-        .add(Method::PUT, "/api/cluster/replication", Need::Administer, membership::set_replication, &[Json, DryRun])
-        .add(Method::POST, "/api/cluster/rebalance", Need::Administer, membership::rebalance, &[DryRun])
+        .add(Method::POST, "/api/cluster/nodes", Need::Administer, membership::add, &[Json, DRY_RUN])
+        .add(Method::DELETE, "/api/cluster/nodes/{node}", Need::Administer, membership::remove, &[DRY_RUN])
+        .add(Method::PUT, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::drain, &[DRY_RUN])
+        .add(Method::DELETE, "/api/cluster/nodes/{node}/drain", Need::Administer, membership::undrain, &[DRY_RUN])
+        .add(Method::PUT, "/api/cluster/replication", Need::Administer, membership::set_replication, &[Json, DRY_RUN])
+        .add(Method::POST, "/api/cluster/rebalance", Need::Administer, membership::rebalance, &[DRY_RUN])
         .add(Method::GET, "/api/cluster/moves", Need::Operate, membership::moves, &[])
         .add(Method::POST, "/api/cluster/backups/begin", Need::Administer, backups::begin, &[])
         .add(Method::POST, "/api/cluster/backups/read", Need::Administer, backups::read, &[Json])
@@ -90,22 +98,22 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/me/channels", Need::List, members::my_channels, &[])
         .add(Method::PATCH, "/api/me/channels/{channel}", Need::Own, inbox::set_preferences, &[Json, User])
         .add(Method::GET, "/api/me/blocks", Need::List, blocks::list, &[])
-        .add(Method::PUT, "/api/me/blocks/{user}", Need::Own, blocks::block, &[User])
-        .add(Method::DELETE, "/api/me/blocks/{user}", Need::Own, blocks::unblock, &[User])
+        .add(Method::PUT, "/api/me/blocks/{user}", Need::Own, blocks::block, &[User, Writes(Block)])
+        .add(Method::DELETE, "/api/me/blocks/{user}", Need::Own, blocks::unblock, &[User, Writes(Block)])
         .add(Method::POST, "/api/invites/accept", Need::Own, server_members::accept_invite, &[Json, User])
-        .add(Method::DELETE, "/api/users/{user}", Need::UserData, users::delete, &[])
+        .add(Method::DELETE, "/api/users/{user}", Need::UserData, users::delete, &[Writes(Relation)])
         .add(Method::GET, "/api/users/{user}/deletion", Need::UserData, users::deletion, &[])
         .add(Method::GET, "/api/users/{user}/export", Need::UserData, users::export::page, &[])
         .add(Method::GET, "/api/servers", Need::List, servers::list, &[])
         .add(Method::POST, "/api/servers", Need::Operate, servers::create, &[Json])
         .add(Method::GET, "/api/servers/{server}", Need::List, servers::show, &[])
-        .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json, DryRun])
-        .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[])
+        .add(Method::PATCH, "/api/servers/{server}", Need::Administer, servers::update, &[Json, DRY_RUN, Writes(Object)])
+        .add(Method::DELETE, "/api/servers/{server}", Need::Administer, objects::delete, &[Writes(Object)])
         .add(Method::GET, "/api/servers/{server}/usage", Need::Operate, servers::usage, &[])
         .add(Method::GET, "/api/servers/{server}/search", Need::List, search::in_server, &[])
         .add(Method::GET, "/api/servers/{server}/members", Need::Read, server_members::list, &[])
-        .add(Method::PUT, "/api/servers/{server}/members/{user}", Need::Administer, server_members::add, &[Json])
-        .add(Method::DELETE, "/api/servers/{server}/members/{user}", Need::Own, server_members::remove, &[User])
+        .add(Method::PUT, "/api/servers/{server}/members/{user}", Need::Administer, server_members::add, &[Json, Writes(Relation)])
+        .add(Method::DELETE, "/api/servers/{server}/members/{user}", Need::Own, server_members::remove, &[User, Writes(Relation)])
         .add(Method::GET, "/api/servers/{server}/invites", Need::Administer, server_members::invites, &[])
         .add(Method::POST, "/api/servers/{server}/invites", Need::Administer, server_members::create_invite, &[Json])
         .add(Method::DELETE, "/api/servers/{server}/invites/{invite}", Need::Administer, server_members::delete_invite, &[])
@@ -115,41 +123,41 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::DELETE, "/api/servers/{server}/agents/{name}", Need::Administer, agents::delete, &[])
         .add(Method::POST, "/api/servers/{server}/agents/{name}/claim", Need::Work, work::claim, &[Json])
         .add(Method::GET, "/api/servers/{server}/channels", Need::List, channels::list, &[])
-        .add(Method::POST, "/api/servers/{server}/channels", Need::Create, channels::create, &[Json, User])
-        .add(Method::POST, "/api/servers/{server}/direct", Need::Write, channels::open_direct, &[Json, User])
+        .add(Method::POST, "/api/servers/{server}/channels", Need::Create, channels::create, &[Json, User, Writes(NewChannel)])
+        .add(Method::POST, "/api/servers/{server}/direct", Need::Write, channels::open_direct, &[Json, User, Writes(Direct)])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}", Need::Read, channels::show, &[])
-        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}", Need::Administer, channels::update, &[Json, DryRun])
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}", Need::Delete, objects::delete, &[])
+        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}", Need::Administer, channels::update, &[Json, DRY_RUN, Writes(Object)])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}", Need::Delete, objects::delete, &[Writes(Object)])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/members", Need::Read, members::list, &[])
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::add, &[Json, User])
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::remove, &[User])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::add, &[Json, User, Writes(Relation)])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/members/{user}", Need::Member, members::remove, &[User, Writes(Relation)])
         .add(Method::PUT, "/api/servers/{server}/channels/{channel}/read", Need::Read, members::mark_read, &[Json, User])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages", Need::Read, messages::list, &[])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post, &[Json, Author, Era, IfMatch])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages", Need::Write, messages::post, &[Json, Author, ERA, IfMatch])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Read, reads::message, &[])
-        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::edit, &[Json, User, Era])
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::delete, &[User, Era])
+        .add(Method::PATCH, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::edit, &[Json, User, ERA])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}", Need::Write, changes::delete, &[User, ERA])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}/replies", Need::Read, reads::replies, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Read, reads::reactions, &[])
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::react, &[User, Era])
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::Write, changes::unreact, &[User, Era])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/append", Need::Append, changes::append, &[Json, User, Era])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/stop", Need::Write, changes::stop, &[User, Era])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::React, changes::react, &[User, ERA])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/messages/{seq}/reactions/{key}", Need::React, changes::unreact, &[User, ERA])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/append", Need::Append, changes::append, &[Json, User, ERA])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/messages/{seq}/stop", Need::Write, changes::stop, &[User, ERA])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/search", Need::Read, reads::search, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/state", Need::Read, state::show, &[])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/state", Need::Write, state::transact, &[Json, Author, Era])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/state", Need::Write, state::transact, &[Json, Author, ERA])
         .add(Method::POST, "/api/servers/{server}/channels/{channel}/signal", Need::Signal, state::signal, &[Json, Author])
-        .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect, &[User, Era])
+        .add(Method::GET, "/api/servers/{server}/channels/{channel}/connect", Need::Socket, socket::connect, &[User, ERA])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/events", Need::Stream, events::stream, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/presence", Need::Read, presence::show, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs", Need::Read, jobs::list, &[])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Read, jobs::show, &[])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/jobs/{job}", Need::Write, jobs::cancel, &[User])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/heartbeat", Need::Lease, work::heartbeat, &[Json])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/append", Need::Lease, work::append, &[Json])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/wait", Need::Lease, work::wait, &[Json])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/complete", Need::Lease, work::complete, &[Json])
-        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/fail", Need::Lease, work::fail, &[Json])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/heartbeat", Need::Lease, work::heartbeat, &[Json, Writes(Job)])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/append", Need::Lease, work::append, &[Json, Writes(Job)])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/wait", Need::Lease, work::wait, &[Json, Writes(Job)])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/complete", Need::Lease, work::complete, &[Json, Writes(Job)])
+        .add(Method::POST, "/api/servers/{server}/channels/{channel}/jobs/{job}/fail", Need::Lease, work::fail, &[Json, Writes(Job)])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled", Need::Read, scheduled::list, &[User])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Read, scheduled::show, &[User])
         .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/scheduled/{scheduled}", Need::Write, scheduled::cancel, &[User])
@@ -168,23 +176,23 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::POST, "/api/servers/{server}/subscriptions/{name}/ack", Need::Consume, subscriptions::ack, &[Json])
         .add(Method::POST, "/api/servers/{server}/subscriptions/{name}/nack", Need::Consume, subscriptions::nack, &[Json])
         .add(Method::GET, "/api/grants", Need::Manage, rules::grants, &[])
-        .add(Method::PUT, "/api/grants/{user}", Need::Manage, rules::grant, &[Json])
-        .add(Method::DELETE, "/api/grants/{user}", Need::Manage, rules::revoke, &[])
+        .add(Method::PUT, "/api/grants/{user}", Need::Manage, rules::grant, &[Json, Writes(Relation)])
+        .add(Method::DELETE, "/api/grants/{user}", Need::Manage, rules::revoke, &[Writes(Relation)])
         .add(Method::GET, "/api/bans", Need::Manage, rules::bans, &[])
-        .add(Method::PUT, "/api/bans/{user}", Need::Manage, rules::ban, &[])
-        .add(Method::DELETE, "/api/bans/{user}", Need::Manage, rules::lift_ban, &[])
+        .add(Method::PUT, "/api/bans/{user}", Need::Manage, rules::ban, &[Writes(Ban)])
+        .add(Method::DELETE, "/api/bans/{user}", Need::Manage, rules::lift_ban, &[Writes(Ban)])
         .add(Method::GET, "/api/servers/{server}/grants", Need::Manage, rules::grants, &[])
-        .add(Method::PUT, "/api/servers/{server}/grants/{user}", Need::Manage, rules::grant, &[Json])
-        .add(Method::DELETE, "/api/servers/{server}/grants/{user}", Need::Manage, rules::revoke, &[])
+        .add(Method::PUT, "/api/servers/{server}/grants/{user}", Need::Manage, rules::grant, &[Json, Writes(Relation)])
+        .add(Method::DELETE, "/api/servers/{server}/grants/{user}", Need::Manage, rules::revoke, &[Writes(Relation)])
         .add(Method::GET, "/api/servers/{server}/bans", Need::Manage, rules::bans, &[])
-        .add(Method::PUT, "/api/servers/{server}/bans/{user}", Need::Manage, rules::ban, &[])
-        .add(Method::DELETE, "/api/servers/{server}/bans/{user}", Need::Manage, rules::lift_ban, &[])
+        .add(Method::PUT, "/api/servers/{server}/bans/{user}", Need::Manage, rules::ban, &[Writes(Ban)])
+        .add(Method::DELETE, "/api/servers/{server}/bans/{user}", Need::Manage, rules::lift_ban, &[Writes(Ban)])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/grants", Need::Manage, rules::grants, &[])
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::grant, &[Json])
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::revoke, &[])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::grant, &[Json, Writes(Relation)])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/grants/{user}", Need::Manage, rules::revoke, &[Writes(Relation)])
         .add(Method::GET, "/api/servers/{server}/channels/{channel}/bans", Need::Manage, rules::bans, &[])
-        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::ban, &[User, AllowImport])
-        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::lift_ban, &[User])
+        .add(Method::PUT, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::ban, &[User, Parameter("allow_import"), Writes(Ban)])
+        .add(Method::DELETE, "/api/servers/{server}/channels/{channel}/bans/{user}", Need::Manage, rules::lift_ban, &[User, Writes(Ban)])
         .1
 }
 
@@ -196,14 +204,35 @@ impl Routes<'_> {
         method: Method,
         path: &str,
         need: Need,
-        handler: impl Handler<T, Arc<App>>,
+        handler: impl Handler<T, Arc<App>, Future = Responding>,
         takes: &'static [Takes],
     ) -> Self {
+        // A function has no size, so this leaks no memory.
+        let call = Box::leak(Box::new(move |request, app| {
+            handler.clone().call(request, app)
+        }));
+        self.insert(method, path, need, AnyHandler(call), Inputs::new(takes))
+    }
+
+    fn insert(
+        self,
+        method: Method,
+        path: &str,
+        need: Need,
+        handler: AnyHandler,
+        inputs: Inputs,
+    ) -> Self {
         let Routes(app, router) = self;
+        // Another target would tell current values to a caller that has no credential.
+        assert_eq!(need == Need::Lease, inputs.has(Writes(Job)), "{path}");
+        // Without a target, the route would ignore a `server` or `channel` that narrows the change.
+        assert!(
+            method == Method::GET || !path.ends_with("{user}") || inputs.has_target(),
+            "{path} must declare what it writes"
+        );
         let writes_directory = method != Method::GET
-            && (need.is_administrative() || need.changes_relations() || path.ends_with("/direct"));
+            && (need.is_administrative() || need.changes_relations() || inputs.has(Writes(Direct)));
         let mut route = on(method, handler);
-        let inputs = Inputs::new(path, takes);
         if method != Method::GET && !inputs.has(Json) {
             route = route.route_layer(from_fn_with_state(
                 app.clone(),
@@ -221,5 +250,19 @@ impl Routes<'_> {
         }
         let guard = from_fn_with_state((app.clone(), need, inputs), guard::guard);
         Routes(app, router.route(path, route.route_layer(guard)))
+    }
+}
+
+type Responding = BoxFuture<'static, Response>;
+
+/// One type for all handlers, so that axum's services and layers are compiled once, and not for each route.
+#[derive(Clone, Copy)]
+struct AnyHandler(&'static (dyn Fn(Request, Arc<App>) -> Responding + Sync));
+
+impl Handler<(), Arc<App>> for AnyHandler {
+    type Future = Responding;
+
+    fn call(self, request: Request, app: Arc<App>) -> Responding {
+        (self.0)(request, app)
     }
 }

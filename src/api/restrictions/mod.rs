@@ -47,14 +47,12 @@ pub enum Takes {
     User,
     /// `username` in the body, or else in the query.
     Author,
-    /// `?era=`.
-    Era,
+    /// Another query parameter.
+    Parameter(&'static str),
     /// The header `If-Match`.
     IfMatch,
-    /// `?dry_run=`.
-    DryRun,
-    /// `?allow_import=`.
-    AllowImport,
+    /// The current values of the object that the route writes.
+    Writes(Target),
 }
 
 /// The input that a route accepts.
@@ -66,7 +64,7 @@ pub struct Inputs {
 
 /// The kind of object that a route writes. A request may repeat its current values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Target {
+pub enum Target {
     /// An existing server or channel.
     Object,
     NewChannel,
@@ -87,18 +85,17 @@ struct Write {
 }
 
 impl Inputs {
-    pub fn new(path: &str, takes: &'static [Takes]) -> Inputs {
-        let target = match path.rsplit('/').next() {
-            Some("{server}" | "{channel}") if path.contains("{server}") => Target::Object,
-            Some("channels") => Target::NewChannel,
-            Some("direct") => Target::Direct,
-            Some("{user}") if path.contains("/bans/") => Target::Ban,
-            Some("{user}") if path.contains("/blocks/") => Target::Block,
-            Some("{user}") => Target::Relation,
-            _ if path.contains("/jobs/{job}/") => Target::Job,
-            _ => Target::Other,
-        };
+    pub fn new(takes: &'static [Takes]) -> Inputs {
+        let target = takes.iter().find_map(|input| match input {
+            Takes::Writes(target) => Some(*target),
+            _ => None,
+        });
+        let target = target.unwrap_or(Target::Other);
         Inputs { takes, target }
+    }
+
+    pub fn has_target(self) -> bool {
+        self.target != Target::Other
     }
 
     pub fn has(self, input: Takes) -> bool {
@@ -106,14 +103,9 @@ impl Inputs {
     }
 
     fn has_parameter(self, name: &str) -> bool {
-        match name {
-            // The guard applies it on every route, to admit a caller that acts for a member.
-            "username" => true,
-            "allow_import" => self.has(Takes::AllowImport),
-            "era" => self.has(Takes::Era),
-            "dry_run" => self.has(Takes::DryRun),
-            _ => false,
-        }
+        let is_named = |input: &Takes| matches!(input, Takes::Parameter(known) if *known == name);
+        // The guard applies `username` on every route, to admit a caller that acts for a member.
+        name == "username" || self.takes.iter().any(is_named)
     }
 
     fn unused_in(self, head: &Parts) -> Result<Unused, Problem> {
