@@ -1,43 +1,76 @@
 //! Decides when a node whose empty store the cluster refuses restarts in order to rejoin (docs/adr/0052).
 
 use std::io;
-use std::path::Path;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use accord_raft::Controller;
 use accord_raft::EmptyDisk;
+use accord_raft::Next;
 use accord_raft::Node;
+use accord_raft::ReadError;
 use accord_raft::RejoinStep;
+use tokio::sync::Notify;
 
-use crate::config::Config;
+use crate::config::source::LoadedConfig;
 
-/// Returns once the data directory records a request to rejoin: from `accord rejoin`, or because of
-/// `cluster.auto_rejoin`. Never returns on a node that has data.
-pub async fn rejoin_requested(node: &Node, config: &Config, dir: &Path) {
-    // An empty disk finds its peers only through the file.
-    let is_automatic = config.auto_rejoin && config.nodes.len() > 1;
-    let (mut logged, mut has_failed) = (None, false);
-    loop {
-        let (has_data, disk) = (node.has_data(), node.empty_disk());
+/// Notifies `requested` once the data directory records a request to rejoin: from `accord rejoin`, or because of
+/// `cluster.auto_rejoin`. It never does so on a node that has data.
+pub struct RequestRejoin {
+    node: Node,
+    dir: PathBuf,
+    is_automatic: bool,
+    requested: Arc<Notify>,
+    /// The state at the previous step.
+    seen: Option<EmptyDisk>,
+    logged: Option<EmptyDisk>,
+    has_failed: bool,
+}
+
+impl RequestRejoin {
+    pub fn new(node: &Node, loaded: &LoadedConfig, requested: &Arc<Notify>) -> RequestRejoin {
+        RequestRejoin {
+            node: node.clone(),
+            dir: loaded.own.data_dir.clone(),
+            // An empty disk finds its peers only through the file.
+            is_automatic: loaded.config.auto_rejoin && loaded.config.nodes.len() > 1,
+            requested: Arc::clone(requested),
+            seen: None,
+            logged: None,
+            has_failed: false,
+        }
+    }
+}
+
+impl Controller for RequestRejoin {
+    const NAME: &'static str = "empty-disk";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let (has_data, disk) = (self.node.has_data(), self.node.empty_disk());
         let wanted = disk.as_ref().map(|disk| match disk {
-            EmptyDisk::MayRejoin if is_automatic => RejoinStep::Requested,
+            EmptyDisk::MayRejoin if self.is_automatic => RejoinStep::Requested,
             _ => RejoinStep::Refused,
         });
-        match record(dir.to_owned(), wanted).await {
-            Ok(Some(RejoinStep::Requested)) if !has_data => return,
-            Ok(_) if has_data => return std::future::pending().await,
+        // The first refusals arrive one by one, so explain only a delay that has lasted a beat.
+        let before = std::mem::replace(&mut self.seen, disk);
+        if self.is_automatic && before != self.logged && before == self.seen {
+            before.iter().for_each(explain_delay);
+            self.logged = before;
+        }
+        match record(self.dir.clone(), wanted).await {
+            Ok(_) if has_data => return Ok(Next::Never),
+            Ok(Some(RejoinStep::Requested)) => {
+                self.requested.notify_one();
+                return Ok(Next::Never);
+            }
             Ok(_) => {}
-            Err(_) if has_failed => {}
+            Err(_) if self.has_failed => {}
             Err(error) => {
-                has_failed = true;
+                self.has_failed = true;
                 tracing::error!(%error, "cannot record the state of the rejoin in the data directory");
             }
         }
-        // The first refusals arrive one by one, so wait a beat before explaining the delay.
-        tokio::time::sleep_until(node.next_beat()).await;
-        if is_automatic && disk != logged && disk == node.empty_disk() {
-            disk.iter().for_each(explain_delay);
-            logged = disk;
-        }
+        Ok(Next::At(self.node.next_beat()))
     }
 }
 

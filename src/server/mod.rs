@@ -20,13 +20,14 @@ mod guard;
 pub mod listen;
 mod memory;
 mod notify;
+mod readiness;
 mod reload;
 mod roster;
 mod router;
 mod routes;
+mod tails;
 
 use std::io;
-use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +44,9 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::Signal;
 use tokio::signal::unix::SignalKind;
 use tokio::signal::unix::signal;
+use tokio::sync::Notify;
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::access::Access;
@@ -83,19 +86,14 @@ use crate::server::notify::Notifier;
 use crate::telemetry::counters::Counters;
 use crate::telemetry::logging;
 
-/// The line that a node writes to standard output to tell its supervisor that it is ready. Probing the port
-/// would be unreliable, because another program may be listening on it.
-pub const READY: &str = "ready";
+pub use readiness::READY;
+
 /// The deadline for the whole shutdown, measured from the signal.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// The timeout for transferring leadership.
 const DRAIN_MAX: Duration = Duration::from_millis(2_000);
 /// The part of the shutdown time that is reserved for closing the store.
 const STORE_CLOSE_MIN: Duration = Duration::from_millis(1_000);
-/// The minimum interval between log lines about why the node is still not ready.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The readiness polling interval while the node is not ready. A ready node checks on every beat.
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// File descriptors reserved for the store, peer links and plain HTTP connections.
 const RESERVED_FILES: u64 = 5_000;
 
@@ -263,9 +261,6 @@ pub async fn serve(
     let accepting = listen::serve(listeners, app.clone(), router);
     let accepting = tokio::spawn(vital::lifelong("client-accept", accepting, may_end));
     let url = format!("{}://{}", config.tls.scheme(), own.api);
-    let readiness = report_readiness(app.clone(), url, exit_with_parent);
-    let readiness = tokio::spawn(vital::task("readiness", readiness));
-    let tidying = tokio::spawn(vital::task("tidy-tails", evict_idle_tails(app.clone())));
     let guarding = tokio::spawn(vital::task("credentials", refresh_credentials(app.clone())));
     let presence = tokio::spawn(vital::task("presence", share_presence(app.clone())));
     let watching = tokio::spawn(vital::task("memberships", watch_memberships(app.clone())));
@@ -273,16 +268,20 @@ pub async fn serve(
     let pushing = tokio::spawn(vital::task("pushers", push_subscriptions(app.clone())));
     let loaded = Arc::new(loaded);
     reload::guard_restarts(&app, Arc::clone(&loaded), join);
-    let reloading = reload::reload_on_hangup(reloads, app.clone(), loaded);
-    let reloading = tokio::spawn(vital::task("reload", reloading));
-    let following = async {
-        let draining = roster::drain_when_asked(&app, config.moves.drain_time);
-        tokio::join!(draining, roster::report_differences(&app, &config)).0
-    };
+    let rejoin = Arc::new(Notify::new());
+    // These end when the shutdown begins.
+    let controllers = [
+        node.spawn_controller(readiness::Report::new(&app, url, exit_with_parent)),
+        node.spawn_controller(tails::EvictIdle(app.clone())),
+        node.spawn_controller(reload::OnHangup::new(&app, reloads, &loaded)),
+        node.spawn_controller(roster::Drain::new(&app, config.moves.drain_time)),
+        node.spawn_controller(roster::ReportDifferences::new(&node, &loaded)),
+        node.spawn_controller(empty_disk::RequestRejoin::new(&node, &loaded, &rejoin)),
+    ];
     let result = tokio::select! {
         () = wait_for_shutdown(&mut signals, exit_with_parent) => Ok(Stopped::OnRequest),
         () = node.needs_restart() => Ok(Stopped::ToRepair),
-        () = empty_disk::rejoin_requested(&node, &config, &own.data_dir) => {
+        () = rejoin.notified() => {
             tracing::warn!("this node has lost its disk, and restarts in order to rejoin");
             Ok(Stopped::ToRejoin)
         }
@@ -290,7 +289,6 @@ pub async fn serve(
             tracing::warn!("the cluster has removed this node");
             Err(StartError::Removed(own.id).into())
         }
-        never = following => match never {},
     };
     let restarts = matches!(result, Ok(Stopped::ToRejoin | Stopped::ToRepair));
     tokio::spawn(async move {
@@ -302,11 +300,9 @@ pub async fn serve(
         tracing::warn!("received a second signal, exiting immediately");
         accord_raft::exit(1);
     });
-    readiness.abort();
+    controllers.iter().for_each(AbortHandle::abort);
     beating.abort();
     pushing.abort();
-    tidying.abort();
-    reloading.abort();
     // The service manager would kill a process that continues after this notice.
     if !restarts {
         Notifier::from_environment().stopping();
@@ -394,49 +390,6 @@ async fn share_presence(app: Arc<App>) {
     let hub = &app.hub;
     let is_joining = |server: &_| app.pools.joins.has_waiting(Share::of_server(Some(server)));
     hub.presence.run(&app.node, &**hub, is_joining).await;
-}
-
-/// Periodically evicts the tails of idle channels while the tail memory is over its limit.
-async fn evict_idle_tails(app: Arc<App>) {
-    loop {
-        // Poll, because no event signals that a channel has become idle.
-        tokio::time::sleep_until(app.node.next_beat()).await;
-        app.hub.evict_idle();
-    }
-}
-
-/// Logs changes in readiness. Also reports them to systemd, and the first one to `accord dev`.
-async fn report_readiness(app: Arc<App>, url: String, mut has_supervisor: bool) {
-    let mut was: Option<Result<(), String>> = None;
-    let mut logged_at = Instant::now();
-    let mut notifier = Notifier::from_environment();
-    loop {
-        let is = app.ready();
-        let has_started =
-            is.is_ok() || (app.phase() == Phase::Running && app.node.caught_up().is_ok());
-        notifier.report(&is, has_started);
-        // The reason may include a progress count that changes on every poll, so rate-limit those lines.
-        let is_transition = is.is_ok() || was.as_ref().is_none_or(Result::is_ok);
-        if was.as_ref() != Some(&is) && (is_transition || logged_at.elapsed() >= LOG_INTERVAL) {
-            logged_at = Instant::now();
-            match &is {
-                Ok(()) => tracing::info!(%url, "ready"),
-                Err(reason) if was == Some(Ok(())) => tracing::warn!(%reason, "cannot serve"),
-                Err(reason) => tracing::info!(%reason, "waiting"),
-            }
-        }
-        if has_started && std::mem::take(&mut has_supervisor) {
-            // This short write never blocks on the pipe. The supervisor's exit is detected elsewhere.
-            let _ = writeln!(io::stdout(), "{READY}");
-        }
-        let next = match &is {
-            Ok(()) => app.node.next_beat(),
-            Err(_) => Instant::now() + READY_POLL_INTERVAL,
-        };
-        was = Some(is);
-        // Poll, because there is no notification for readiness.
-        tokio::time::sleep_until(next).await;
-    }
 }
 
 /// Lowers the default socket limit if that many idle sockets would not fit in memory. A non-default limit is

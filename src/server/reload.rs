@@ -4,6 +4,9 @@
 
 use std::sync::Arc;
 
+use accord_raft::Controller;
+use accord_raft::Next;
+use accord_raft::ReadError;
 use accord_raft::lock;
 use tokio::signal::unix::Signal;
 
@@ -34,10 +37,34 @@ struct Reload {
     restart_keys: Vec<String>,
 }
 
-/// Reloads the configuration on each signal. `started` is the configuration with which the node started.
-pub async fn reload_on_hangup(mut hangups: Signal, app: Arc<App>, started: Arc<LoadedConfig>) {
-    while hangups.recv().await.is_some() {
-        let started = Arc::clone(&started);
+/// Reloads the configuration on each signal.
+pub struct OnHangup {
+    app: Arc<App>,
+    hangups: Signal,
+    /// The configuration with which the node started.
+    started: Arc<LoadedConfig>,
+    is_requested: bool,
+}
+
+impl OnHangup {
+    pub fn new(app: &Arc<App>, hangups: Signal, started: &Arc<LoadedConfig>) -> OnHangup {
+        OnHangup {
+            app: Arc::clone(app),
+            hangups,
+            started: Arc::clone(started),
+            is_requested: false,
+        }
+    }
+}
+
+impl Controller for OnHangup {
+    const NAME: &'static str = "reload";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        if !std::mem::take(&mut self.is_requested) {
+            return Ok(Next::Event);
+        }
+        let (app, started) = (&self.app, Arc::clone(&self.started));
         let result = match tokio::task::spawn_blocking(move || read(&started)).await {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
@@ -52,6 +79,14 @@ pub async fn reload_on_hangup(mut hangups: Signal, app: Arc<App>, started: Arc<L
         }
         for problem in reloads.problems() {
             tracing::warn!("{problem}");
+        }
+        Ok(Next::Event)
+    }
+
+    async fn event(&mut self) {
+        match self.hangups.recv().await {
+            Some(()) => self.is_requested = true,
+            None => std::future::pending().await,
         }
     }
 }

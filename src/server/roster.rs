@@ -1,17 +1,23 @@
 //! This node's place in the roster: the checks of its configuration at startup, and draining.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_raft::Controller;
+use accord_raft::Next;
+use accord_raft::Node;
 use accord_raft::NodeId;
 use accord_raft::NodeState;
+use accord_raft::ReadError;
 use accord_raft::Roster;
 use accord_raft::StartError;
+use accord_raft::changed;
+use tokio::sync::watch;
 
 use super::ServeError;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
+use crate::config::source::LoadedConfig;
 use crate::ops::app::App;
 
 /// Checks that the configuration suffices to join a cluster, or to bootstrap one if the node has no data.
@@ -28,39 +34,93 @@ pub fn check_start(config: &Config, own: &NodeConfig, join: bool) -> Result<(), 
 }
 
 /// Logs how the configuration differs from the roster, as soon as it does.
-pub async fn report_differences(app: &App, config: &Config) {
-    let mut changes = app.node.roster();
-    // The roster on disk may be outdated until the node is ready.
-    while app.node.ready().is_err() {
-        tokio::time::sleep_until(app.node.next_beat()).await;
+pub struct ReportDifferences {
+    node: Node,
+    loaded: Arc<LoadedConfig>,
+    roster: watch::Receiver<Arc<Roster>>,
+    was_ready: bool,
+}
+
+impl ReportDifferences {
+    pub fn new(node: &Node, loaded: &Arc<LoadedConfig>) -> ReportDifferences {
+        ReportDifferences {
+            node: node.clone(),
+            loaded: Arc::clone(loaded),
+            roster: node.roster(),
+            was_ready: false,
+        }
     }
-    let differs = |roster: &Arc<Roster>| !differences(config, roster).is_empty();
-    let Ok(roster) = changes.wait_for(differs).await else {
-        return;
-    };
-    for difference in differences(config, &roster) {
-        tracing::warn!("{difference} (docs/membership.md)");
+}
+
+impl Controller for ReportDifferences {
+    const NAME: &'static str = "roster-differences";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        // The roster on disk may be outdated until the node is ready.
+        self.was_ready = self.was_ready || self.node.ready().is_ok();
+        if !self.was_ready {
+            return Ok(Next::At(self.node.next_beat()));
+        }
+        let differences = differences(&self.loaded.config, &self.roster.borrow_and_update());
+        if differences.is_empty() {
+            return Ok(Next::Event);
+        }
+        for difference in differences {
+            tracing::warn!("{difference} (docs/membership.md)");
+        }
+        Ok(Next::Never)
+    }
+
+    async fn event(&mut self) {
+        changed(&mut self.roster).await;
     }
 }
 
 /// Closes this node's sockets and event streams within `time` whenever it begins to drain or to leave.
-pub async fn drain_when_asked(app: &App, time: Duration) -> Infallible {
-    let mut changes = app.node.roster();
-    let drains = |roster: &Roster| roster.state(app.node.id()).is_some_and(NodeState::drains);
-    loop {
-        // The sender lives as long as `app.node`.
-        let _ = changes.wait_for(|roster| drains(roster)).await;
-        tracing::info!(sockets = app.sockets.taken(), "draining");
-        let closing = async {
-            app.close_signals.close_gradually(time).await;
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            () = closing => {}
-            _ = changes.wait_for(|roster| !drains(roster)) => {}
+pub struct Drain {
+    app: Arc<App>,
+    time: Duration,
+    roster: watch::Receiver<Arc<Roster>>,
+    is_draining: bool,
+}
+
+impl Drain {
+    pub fn new(app: &Arc<App>, time: Duration) -> Drain {
+        Drain {
+            app: Arc::clone(app),
+            time,
+            roster: app.node.roster(),
+            is_draining: false,
         }
+    }
+}
+
+impl Controller for Drain {
+    const NAME: &'static str = "drain";
+
+    async fn step(&mut self) -> Result<Next, ReadError> {
+        let app = &self.app;
+        let drains = |roster: &Roster| roster.state(app.node.id()).is_some_and(NodeState::drains);
+        if drains(&self.roster.borrow_and_update()) == self.is_draining {
+            return Ok(Next::Event);
+        }
+        if !self.is_draining {
+            self.is_draining = true;
+            tracing::info!(sockets = app.sockets.taken(), "draining");
+            tokio::select! {
+                () = app.close_signals.close_gradually(self.time) => return Ok(Next::Event),
+                // The sender lives as long as `app.node`.
+                _ = self.roster.wait_for(|roster| !drains(roster)) => {}
+            }
+        }
+        self.is_draining = false;
         app.close_signals.reset();
         tracing::info!("no longer draining");
+        Ok(Next::Event)
+    }
+
+    async fn event(&mut self) {
+        changed(&mut self.roster).await;
     }
 }
 

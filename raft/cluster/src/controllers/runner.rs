@@ -12,6 +12,7 @@ use accord_runtime::lock::lock;
 use accord_runtime::pause;
 use accord_runtime::vital;
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::api::ControllerStats;
@@ -23,7 +24,7 @@ const FAILURES_BEFORE_WARNING: u32 = 5;
 
 /// A background task that works in steps. A step compares the desired state with the actual one, so it can be
 /// repeated, and it can be cancelled at any `await` when the node stops. A panic ends the process.
-pub(crate) trait Controller: Send + 'static {
+pub trait Controller: Send + 'static {
     /// The name in logs and metrics.
     const NAME: &'static str;
     /// The pause after each step, which merges a burst of events.
@@ -43,7 +44,7 @@ pub(crate) trait Controller: Send + 'static {
 
 /// The time of the next step, unless an event comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub enum Next {
     Now,
     At(Instant),
     /// A beat in about this time. Periodic work uses beats, so that an idle node wakes up rarely.
@@ -54,13 +55,13 @@ pub(crate) enum Next {
 }
 
 impl Next {
-    pub(crate) fn after(delay: Duration) -> Next {
+    pub fn after(delay: Duration) -> Next {
         Next::At(Instant::now() + delay)
     }
 }
 
 /// Waits for a new value. If the sender is gone, the node is stopping, and no further event comes.
-pub(crate) async fn changed<T>(receiver: &mut watch::Receiver<T>) {
+pub async fn changed<T>(receiver: &mut watch::Receiver<T>) {
     if receiver.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
@@ -94,14 +95,15 @@ impl Runner {
     pub(crate) fn spawn_when<C: Controller>(
         &self,
         start: impl Future<Output = C> + Send + 'static,
-    ) {
+    ) -> AbortHandle {
         let (ctx, counters) = (Arc::clone(&self.ctx), Arc::<Counters>::default());
         let replaced = lock(&self.counters).insert(C::NAME, Arc::clone(&counters));
         assert!(replaced.is_none(), "two controllers are named {}", C::NAME);
         tokio::spawn(vital::task(C::NAME, async move {
             let running = async { run(start.await, ctx.beat(), &counters).await };
             ctx.until_stopping(running).await;
-        }));
+        }))
+        .abort_handle()
     }
 
     pub(crate) fn stats(&self) -> Vec<ControllerStats> {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 
+use super::Node;
 use super::links;
 use super::services::Services;
 use crate::controllers::agenda;
@@ -25,6 +27,7 @@ use crate::controllers::removals;
 use crate::controllers::repairs;
 use crate::controllers::retention;
 use crate::controllers::roster;
+use crate::controllers::runner::Controller;
 use crate::controllers::scrub;
 use crate::controllers::subscriptions;
 use crate::controllers::usage;
@@ -32,6 +35,18 @@ use crate::controllers::users;
 use crate::controllers::vitals;
 use crate::controllers::voters;
 use crate::controllers::witness;
+
+impl Node {
+    /// Runs a controller of another crate until the node stops, or until the handle aborts it.
+    ///
+    /// # Panics
+    /// If another controller has the same name.
+    pub fn spawn_controller(&self, controller: impl Controller) -> AbortHandle {
+        self.services()
+            .runner
+            .spawn_when(std::future::ready(controller))
+    }
+}
 
 #[rustfmt::skip]
 pub(super) fn spawn_all(services: &Arc<Services>) {
