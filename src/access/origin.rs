@@ -184,9 +184,11 @@ mod tests {
             let headers = [(header::HOST, "node.test:8081"), (header::ORIGIN, origin)];
             let headers =
                 HeaderMap::from_iter(headers.map(|(name, value)| (name, value.parse().unwrap())));
-            Origins::parse(&[listed.to_owned()])
-                .unwrap()
-                .classify(&headers, true)
+            classify(
+                &Origins::parse(&[listed.to_owned()]).unwrap(),
+                &headers,
+                true,
+            )
         };
         for origin in ["https://chat.test", "https://node.test:8081"] {
             assert_eq!(classify("HTTPS://Chat.test:443/", origin), Origin::Trusted);

@@ -37,7 +37,7 @@ mod question;
 mod refusal;
 mod request;
 mod reserve;
-mod retry;
+pub mod retry;
 mod runner;
 mod slots;
 mod sse;

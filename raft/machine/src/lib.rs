@@ -22,6 +22,7 @@ mod codec;
 pub mod directory;
 #[cfg(test)]
 mod expect;
+pub mod fields;
 pub mod keyed_id;
 pub mod names;
 mod operation;
@@ -229,6 +230,15 @@ impl Machine {
         match self {
             Self::Directory(machine) => machine.apply(overlay, payload),
             Self::Channel(machine) => machine.apply(overlay, log_index, payload),
+        }
+    }
+
+    /// Returns whether an applied batch may have left text for erasure to remove.
+    #[must_use]
+    pub fn leaves_text(&self, payload: &[u8], applied: &Applied) -> bool {
+        match self {
+            Self::Directory(_) => directory::leaves_text(payload, applied),
+            Self::Channel(_) => channel::leaves_text(payload, applied),
         }
     }
 

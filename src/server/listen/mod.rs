@@ -113,7 +113,7 @@ async fn accept(
                 };
                 let (app, router, pacing) = (app.clone(), router.clone(), pacing.clone());
                 let (free, occupant) = (slots.free.clone(), slots.enter());
-                tokio::spawn(async move {
+                accord_raft::spawn(async move {
                     if let Some(stream) = handshake(tcp, &app, &pacing, &occupant, &free).await {
                         let _open = app.open.enter();
                         match is_http2(&stream) {

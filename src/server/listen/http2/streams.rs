@@ -101,7 +101,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Streams {
     fn execute(&self, stream: F) {
         let (running, stall_max) = (Counted::new(&self.running), self.stall_max);
         let (unwritten, stalled) = (watch::Sender::new(0), Arc::clone(&self.stalled));
-        tokio::spawn(WRITING_SINCE.scope(Cell::new(None), async move {
+        accord_raft::spawn(WRITING_SINCE.scope(Cell::new(None), async move {
             UNWRITTEN
                 .scope(unwritten.clone(), run_until_stalled(stream, stall_max))
                 .await;
