@@ -63,6 +63,58 @@ class Accord:
         """Ends all subscriptions and connections, also those that other threads wait on."""
         self._loop.close()
 
+    @contextmanager
+    def worker(
+        self,
+        agent: str,
+        handler: Handler,
+        *,
+        server: str | None = None,
+        concurrency: int = CONCURRENCY_DEFAULT,
+        lease_ms: int | None = None,
+        drain: float | None = DRAIN_S_DEFAULT,
+    ) -> Iterator[Worker]:
+        """Runs the handler for the jobs of a server's agent, or of the cluster's without `server`.
+
+        When the block ends, running jobs get `drain` seconds to finish, and are then released.
+        """
+        run = on_thread(self._loop, handler)
+        starting = self._client._start_worker(agent, run, server, concurrency, lease_ms, drain)
+        worker = self._loop.run(starting)
+        try:
+            yield Worker(self._loop, worker)
+        finally:
+            with suppress(ClosedError):
+                self._loop.run(worker._exit())
+
+    def run_job(
+        self, body: bytes | str | Mapping[str, Any], headers: Mapping[str, str], handler: Handler
+    ) -> None:
+        """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
+        self._loop.run(self._client.run_job(body, headers, on_thread(self._loop, handler)))
+
+    @contextmanager
+    def consume(
+        self,
+        name: str,
+        *,
+        server: str | None = None,
+        lease_ms: int = LEASE_MS_DEFAULT,
+        events_max: int | None = None,
+    ) -> Iterator[Consumer]:
+        """Yields a subscription's batches. Asking for the next one acknowledges the previous.
+
+        When the block ends, a batch that is not acknowledged is given back.
+        """
+        consumer = self._loop.run(self._client._open_consumer(name, server, lease_ms, events_max))
+        try:
+            yield Consumer(self._loop, consumer)
+        finally:
+            with suppress(ClosedError):
+                self._loop.run(consumer._close())
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
+
     def set_nodes(self, urls: str | Sequence[str]) -> None:
         """Replaces the nodes for later requests and connections."""
         self._client.set_nodes(urls)
@@ -101,10 +153,11 @@ class Accord:
 
         A repeat with the same `external_id` or `key` returns the same one.
         """
-        creating = self._client.create_server(
-            name, members_only=members_only, external_id=external_id, key=key
+        return self._loop.run(
+            self._client.create_server(
+                name, members_only=members_only, external_id=external_id, key=key
+            )
         )
-        return self._loop.run(creating)
 
     def servers(self, *, external_id: str | None = None) -> list[ServerInfo]:
         """All servers that the caller may see, or only the one with `external_id`."""
@@ -116,8 +169,9 @@ class Accord:
 
     def channel(self, server: str, channel: str, *, create: bool = False) -> Channel:
         """A channel, by names or ids. With `create`, names that do not exist are created."""
-        found = self._loop.run(self._client.channel(server, channel, create=create))
-        return Channel(self._loop, found)
+        return Channel(
+            self._loop, self._loop.run(self._client.channel(server, channel, create=create))
+        )
 
     def create_channel(
         self,
@@ -133,10 +187,14 @@ class Accord:
 
         Names need not be unique. A repeat with its `external_id` or `key` returns the same one.
         """
-        creating = self._client.create_channel(
-            server, name, private=private, members=members, external_id=external_id, key=key
+        return Channel(
+            self._loop,
+            self._loop.run(
+                self._client.create_channel(
+                    server, name, private=private, members=members, external_id=external_id, key=key
+                )
+            ),
         )
-        return Channel(self._loop, self._loop.run(creating))
 
     def direct(
         self,
@@ -147,8 +205,10 @@ class Accord:
         username: str | None = None,
     ) -> Channel:
         """The user's direct conversation with up to nine others or an agent. It may be created."""
-        opening = self._client.direct(server, users, agent=agent, username=username)
-        return Channel(self._loop, self._loop.run(opening))
+        return Channel(
+            self._loop,
+            self._loop.run(self._client.direct(server, users, agent=agent, username=username)),
+        )
 
     def my_channels(self, *, username: str | None = None) -> list[Membership]:
         """The user's channels in all servers, with their unread counts."""
@@ -157,8 +217,8 @@ class Accord:
     @contextmanager
     def watch_my_channels(self) -> Iterator[MyChannels]:
         """Like `my_channels`, and keeps the list current. It is loaded when the block begins."""
-        with self._loop.enter(self._client.watch_my_channels()) as channels:
-            yield MyChannels(self._loop, channels)
+        with self._loop.enter(self._client.watch_my_channels()) as handle:
+            yield MyChannels(self._loop, handle)
 
     def inbox(self, *, limit: int = 100, username: str | None = None) -> list[InboxItem]:
         """The user's most recently active channels, with their last messages and mentions."""
@@ -174,10 +234,9 @@ class Accord:
         username: str | None = None,
     ) -> list[SearchResult]:
         """The messages with all the words in the server's visible channels, newest first."""
-        searching = self._client.search(
-            server, words, author=author, limit=limit, username=username
+        return self._loop.run(
+            self._client.search(server, words, author=author, limit=limit, username=username)
         )
-        return self._loop.run(searching)
 
     def server_members(self, server: str) -> list[Member]:
         """The users with a grant in the server, sorted by name."""
@@ -330,54 +389,25 @@ class Accord:
         state: bool | None = None,
     ) -> AgentInfo:
         """Adds an agent to a server, or replaces its whole definition."""
-        setting = self._client.set_agent(
-            server,
-            name,
-            kind=kind,
-            reply=reply,
-            description=description,
-            triggers=triggers,
-            callers=callers,
-            calls_per_user_per_day=calls_per_user_per_day,
-            provider=provider,
-            system_prompt=system_prompt,
-            state=state,
+        return self._loop.run(
+            self._client.set_agent(
+                server,
+                name,
+                kind=kind,
+                reply=reply,
+                description=description,
+                triggers=triggers,
+                callers=callers,
+                calls_per_user_per_day=calls_per_user_per_day,
+                provider=provider,
+                system_prompt=system_prompt,
+                state=state,
+            )
         )
-        return self._loop.run(setting)
 
     def delete_agent(self, server: str, name: str) -> None:
         """Deletes a server's agent, and cancels its unfinished jobs."""
         self._loop.run(self._client.delete_agent(server, name))
-
-    @contextmanager
-    def worker(
-        self,
-        agent: str,
-        handler: Handler,
-        *,
-        server: str | None = None,
-        concurrency: int = CONCURRENCY_DEFAULT,
-        lease_ms: int | None = None,
-        drain: float | None = DRAIN_S_DEFAULT,
-    ) -> Iterator[Worker]:
-        """Runs the handler for the jobs of a server's agent, or of the cluster's without `server`.
-
-        When the block ends, running jobs get `drain` seconds to finish, and are then released.
-        """
-        run = on_thread(self._loop, handler)
-        starting = self._client._start_worker(agent, run, server, concurrency, lease_ms, drain)
-        worker = self._loop.run(starting)
-        try:
-            yield Worker(self._loop, worker)
-        finally:
-            with suppress(ClosedError):
-                self._loop.run(worker._exit())
-
-    def run_job(
-        self, body: bytes | str | Mapping[str, Any], headers: Mapping[str, str], handler: Handler
-    ) -> None:
-        """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
-        self._loop.run(self._client.run_job(body, headers, on_thread(self._loop, handler)))
 
     def set_subscription(
         self,
@@ -393,10 +423,11 @@ class Accord:
 
         An existing one keeps its progress, and gets the new `types`, `direct` and `endpoint`.
         """
-        setting = self._client.set_subscription(
-            name, server=server, from_=from_, types=types, direct=direct, endpoint=endpoint
+        return self._loop.run(
+            self._client.set_subscription(
+                name, server=server, from_=from_, types=types, direct=direct, endpoint=endpoint
+            )
         )
-        return self._loop.run(setting)
 
     def get_subscription(self, name: str, *, server: str | None = None) -> SubscriptionInfo:
         """Reads a subscription and its lag."""
@@ -409,23 +440,3 @@ class Accord:
     def delete_subscription(self, name: str, *, server: str | None = None) -> None:
         """Deletes a subscription and its progress, if it exists."""
         self._loop.run(self._client.delete_subscription(name, server=server))
-
-    @contextmanager
-    def consume(
-        self,
-        name: str,
-        *,
-        server: str | None = None,
-        lease_ms: int = LEASE_MS_DEFAULT,
-        events_max: int | None = None,
-    ) -> Iterator[Consumer]:
-        """Yields a subscription's batches. Asking for the next one acknowledges the previous.
-
-        When the block ends, a batch that is not acknowledged is given back.
-        """
-        consumer = self._loop.run(self._client._open_consumer(name, server, lease_ms, events_max))
-        try:
-            yield Consumer(self._loop, consumer)
-        finally:
-            with suppress(ClosedError):
-                self._loop.run(consumer._close())

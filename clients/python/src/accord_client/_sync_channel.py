@@ -27,6 +27,41 @@ class Channel:
         self._loop = loop
         self._channel = channel
 
+    @contextmanager
+    def stream(
+        self,
+        *,
+        reply_to: str | None = None,
+        username: str | None = None,
+        data: Json | None = None,
+        thread: int | None = None,
+    ) -> Iterator[Stream]:
+        """Opens a message that grows with each `write`, and completes it when the block ends.
+
+        An exception marks the message as interrupted. If someone stops or deletes the message,
+        the block ends early without an error, and `interrupted` is set.
+        """
+        stream = self._loop.run(self._channel._open_stream(reply_to, username, data, thread))
+        try:
+            yield Stream(self._loop, stream)
+        except BaseException as error:
+            with suppress(ClosedError):
+                if self._loop.run(stream._exit(error)):
+                    return
+            raise
+        self._loop.run(stream._exit(None))
+
+    def messages(
+        self, *, after: int | None = None, era: str | None = None
+    ) -> Generator[Message, None, None]:
+        """Every message after a seq (default: from the start of the loop), once and in order.
+
+        Raises EraChangedError if the channel is recovered meanwhile, or is no longer in `era`.
+        """
+        return Messages(self._loop, AsyncMessages(self._channel.subscribe, after, era))
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
+
     def send(
         self,
         message: str = "",
@@ -48,27 +83,27 @@ class Channel:
         With `if_match`, the channel's last seq must be that number (in `era`). With `follows`, the
         send with that key must be stored. Otherwise this raises a ConflictError.
         """
-        sending = self._channel.send(
-            message,
-            reply_to=reply_to,
-            username=username,
-            key=key,
-            data=data,
-            thread=thread,
-            if_match=if_match,
-            era=era,
-            follows=follows,
-            timestamp=timestamp,
-            mentions=name_list(mentions),
+        return self._loop.run(
+            self._channel.send(
+                message,
+                reply_to=reply_to,
+                username=username,
+                key=key,
+                data=data,
+                thread=thread,
+                if_match=if_match,
+                era=era,
+                follows=follows,
+                timestamp=timestamp,
+                mentions=name_list(mentions),
+            )
         )
-        return self._loop.run(sending)
 
     def send_many(self, messages: Iterable[str | Mapping[str, Any]]) -> list[Message]:
         """Posts messages in order, many per round trip. Each is a text, or has `send`'s arguments.
 
         It stops at the first that fails. The `index` of an AccordError says which one that was.
         """
-        # A generator must run on the caller's thread.
         return self._loop.run(self._channel.send_many(message_list(messages)))
 
     def schedule(
@@ -83,10 +118,11 @@ class Channel:
         thread: int | None = None,
     ) -> Scheduled:
         """Has the cluster post a message later. `at` is a datetime or Unix milliseconds."""
-        scheduling = self._channel.schedule(
-            message, at, reply_to=reply_to, username=username, key=key, data=data, thread=thread
+        return self._loop.run(
+            self._channel.schedule(
+                message, at, reply_to=reply_to, username=username, key=key, data=data, thread=thread
+            )
         )
-        return self._loop.run(scheduling)
 
     def transact(
         self,
@@ -105,17 +141,18 @@ class Channel:
         Raises VersionMismatchError unless each key in `if_` has that version. None means that the
         key must not exist. `message` is a text, or has `message`, `data`, `reply_to` and `thread`.
         """
-        transacting = self._channel.transact(
-            if_=if_,
-            set=set,
-            add=add,
-            delete=delete,
-            message=message,
-            username=username,
-            key=key,
-            era=era,
+        return self._loop.run(
+            self._channel.transact(
+                if_=if_,
+                set=set,
+                add=add,
+                delete=delete,
+                message=message,
+                username=username,
+                key=key,
+                era=era,
+            )
         )
-        return self._loop.run(transacting)
 
     def read_state(self, *, prefix: str | None = None, era: str | None = None) -> State:
         """Reads the current state, or its keys that begin with `prefix`."""
@@ -150,8 +187,9 @@ class Channel:
         era: str | None = None,
     ) -> Message:
         """Replaces the text, the data or both, and returns the message. None removes the data."""
-        editing = self._channel.edit(seq, message, data=data, username=username, key=key, era=era)
-        return self._loop.run(editing)
+        return self._loop.run(
+            self._channel.edit(seq, message, data=data, username=username, key=key, era=era)
+        )
 
     def delete(
         self,
@@ -180,30 +218,6 @@ class Channel:
     def reactors(self, seq: int, reaction: str) -> list[UserInfo]:
         """The users who have this reaction on a message, sorted by name."""
         return self._loop.run(self._channel.reactors(seq, reaction))
-
-    @contextmanager
-    def stream(
-        self,
-        *,
-        reply_to: str | None = None,
-        username: str | None = None,
-        data: Json | None = None,
-        thread: int | None = None,
-    ) -> Iterator[Stream]:
-        """Opens a message that grows with each `write`, and completes it when the block ends.
-
-        An exception marks the message as interrupted. If someone stops or deletes the message,
-        the block ends early without an error, and `interrupted` is set.
-        """
-        stream = self._loop.run(self._channel._open_stream(reply_to, username, data, thread))
-        try:
-            yield Stream(self._loop, stream)
-        except BaseException as error:
-            with suppress(ClosedError):
-                if self._loop.run(stream._exit(error)):
-                    return
-            raise
-        self._loop.run(stream._exit(None))
 
     def stop(self, seq: int, *, username: str | None = None, era: str | None = None) -> Message:
         """Ends a streamed message as interrupted, unless it has ended already."""
@@ -237,21 +251,13 @@ class Channel:
         era: str | None = None,
     ) -> list[Message]:
         """Up to 1,000 messages, oldest first: the newest ones, or those before or after a seq."""
-        reading = self._channel.history(before=before, after=after, limit=limit, era=era)
-        return self._loop.run(reading)
+        return self._loop.run(
+            self._channel.history(before=before, after=after, limit=limit, era=era)
+        )
 
     def top_level(self, *, before: int | None = None, limit: int = 50) -> list[Message]:
         """Up to 1,000 of the newest messages that are not replies in a thread, oldest first."""
         return self._loop.run(self._channel.top_level(before=before, limit=limit))
-
-    def messages(
-        self, *, after: int | None = None, era: str | None = None
-    ) -> Generator[Message, None, None]:
-        """Every message after a seq (default: from the start of the loop), once and in order.
-
-        Raises EraChangedError if the channel is recovered meanwhile, or is no longer in `era`.
-        """
-        return Messages(self._loop, AsyncMessages(self._channel.subscribe, after, era))
 
     @contextmanager
     def subscribe(
@@ -261,9 +267,10 @@ class Channel:
 
         With `caught_up`, a `CaughtUp` event follows the replay of each connection.
         """
-        context = self._channel.subscribe(after=after, era=era, caught_up=caught_up)
-        with self._loop.enter(context) as subscription:
-            yield Subscription(self._loop, subscription)
+        with self._loop.enter(
+            self._channel.subscribe(after=after, era=era, caught_up=caught_up)
+        ) as handle:
+            yield Subscription(self._loop, handle)
 
     @contextmanager
     def watch(
@@ -281,11 +288,12 @@ class Channel:
         The watch keeps up to `keep` messages current. It starts with the last `history` messages,
         or continues `after` a position. With `state`, it keeps `values` and `versions` current too.
         """
-        context = self._channel.watch(
-            history=history, after=after, era=era, keep=keep, state=state, caught_up=caught_up
-        )
-        with self._loop.enter(context) as watch:
-            yield Watch(self._loop, watch)
+        with self._loop.enter(
+            self._channel.watch(
+                history=history, after=after, era=era, keep=keep, state=state, caught_up=caught_up
+            )
+        ) as handle:
+            yield Watch(self._loop, handle)
 
     @contextmanager
     def thread(
@@ -295,8 +303,8 @@ class Channel:
 
         The watch raises GoneError once all are trimmed, or where another would report a `Gap`.
         """
-        with self._loop.enter(self._channel.thread(seq, keep=keep, caught_up=caught_up)) as watch:
-            yield Watch(self._loop, watch)
+        with self._loop.enter(self._channel.thread(seq, keep=keep, caught_up=caught_up)) as handle:
+            yield Watch(self._loop, handle)
 
     def typing(self) -> None:
         """Shows the user as typing. Does nothing without a connected subscription or watch."""

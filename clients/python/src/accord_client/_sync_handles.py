@@ -38,6 +38,8 @@ class Subscription(Reader[Event]):
         """True if it is connected, and has returned all messages from before that connection."""
         return not self._taken and self._subscription.is_caught_up
 
+    # generate_sync.py writes the rest of this class. Do not edit it.
+
     @property
     def presence(self) -> Presence:
         """Who is in the channel, as last reported."""
@@ -50,6 +52,23 @@ class Watch(Reader[WatchEvent]):
     def __init__(self, loop: LoopThread, watch: AsyncWatch) -> None:
         super().__init__(loop, watch)
         self._watch = watch
+
+    @property
+    def pos(self) -> str:
+        """The position of the last event returned: the `after` with which to continue later."""
+        return str(self._cursor[0])
+
+    @property
+    def era(self) -> str | None:
+        """The era that `pos` belongs to. Store the two together."""
+        return self._cursor[1]
+
+    @property
+    def is_caught_up(self) -> bool:
+        """True if the watch is connected, and has returned all that preceded that connection."""
+        return not self._taken and self._watch.is_caught_up
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
 
     @property
     def messages(self) -> list[Message]:
@@ -69,21 +88,6 @@ class Watch(Reader[WatchEvent]):
     def versions(self) -> dict[str, str]:
         """The version of each key in `values`."""
         return self._watch.versions
-
-    @property
-    def pos(self) -> str:
-        """The position of the last event returned: the `after` with which to continue later."""
-        return str(self._cursor[0])
-
-    @property
-    def era(self) -> str | None:
-        """The era that `pos` belongs to. Store the two together."""
-        return self._cursor[1]
-
-    @property
-    def is_caught_up(self) -> bool:
-        """True if the watch is connected, and has returned all that preceded that connection."""
-        return not self._taken and self._watch.is_caught_up
 
     @property
     def has_older(self) -> bool:
@@ -116,6 +120,8 @@ class MyChannels(Reader[MyChannelsEvent]):
     def __init__(self, loop: LoopThread, channels: AsyncMyChannels) -> None:
         super().__init__(loop, channels)
         self._channels = channels
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
 
     @property
     def channels(self) -> list[Membership]:
@@ -150,14 +156,6 @@ class Consumer(Reader[Batch]):
         self._check_reader()
         return super().get(timeout)
 
-    def ack(self, batch: Batch) -> None:
-        """Acknowledges a batch now. Raises ConflictError if its lease has expired."""
-        self._loop.run(self._consumer.ack(batch))
-
-    def nack(self, batch: Batch, delay_ms: int | None = None) -> None:
-        """Gives a batch back. It is sent again after `delay_ms`, or after a growing delay."""
-        self._loop.run(self._consumer.nack(batch, delay_ms))
-
     def stop(self) -> None:
         """Ends the iteration after the current batch. A signal handler may call it."""
         self._consumer.stop()
@@ -171,6 +169,16 @@ class Consumer(Reader[Batch]):
         self._reader = self._reader or threading.current_thread()
         if self._reader is not threading.current_thread():
             raise AccordError("a consumer has one reader; open one for each thread")
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
+
+    def ack(self, batch: Batch) -> None:
+        """Acknowledges a batch now. Raises ConflictError if its lease has expired."""
+        self._loop.run(self._consumer.ack(batch))
+
+    def nack(self, batch: Batch, delay_ms: int | None = None) -> None:
+        """Gives a batch back. It is sent again after `delay_ms`, or after a growing delay."""
+        self._loop.run(self._consumer.nack(batch, delay_ms))
 
 
 class Stream:
@@ -186,6 +194,8 @@ class Stream:
     def interrupted(self) -> bool:
         """True once the message is known to have been stopped or deleted."""
         return self._stream.interrupted
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
 
     def write(self, text: str) -> None:
         """Queues text. It waits only while the queue is full.

@@ -46,6 +46,8 @@ class Job(JobFields):
                 self._loop.run(self._job._end_step(name))
         return cast(T, self._job._step_value(name))
 
+    # generate_sync.py writes the rest of this class. Do not edit it.
+
     def ask(
         self, message: str, *, data: Json | None = None, timeout: float | timedelta | None = None
     ) -> Message | None:
@@ -70,6 +72,8 @@ class Worker:
     def stop(self) -> None:
         """Stops claiming, and lets the running jobs finish. A signal handler may call it."""
         self._worker.stop()
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
 
     def wait(self) -> None:
         """Waits until the worker has stopped. Raises the error if the cluster has refused it."""
