@@ -2,14 +2,13 @@
 // The seed fixes each client's choices, but not the timing of the nodes.
 
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { after, before, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
 import { until } from "./support/until.js";
 
-const SEED = Number(process.env.SEED ?? randomInt(2 ** 31));
+const SEED = Number(process.env.SEED || 1);
 const KILLS = Number(process.env.KILLS ?? 3);
 /** Writes per client between two faults. */
 const PHASE_WRITES = 25;

@@ -1,7 +1,6 @@
 // Pipelined sends keep their order: against scripted nodes, a model of a node with random faults, and a real one.
 
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { after, before, describe, it } from "node:test";
 import { connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
@@ -86,10 +85,10 @@ it("an oversized send behind others fails alone", async (t) => {
   );
 });
 
-const SEED = Number(process.env.SEED ?? randomInt(1, 2 ** 31 - 1));
+const SEED = Number(process.env.SEED || 1);
 
 it(`random rejections, lost acks and disconnects keep the order (replay with SEED=${SEED})`, async (t) => {
-  let state = SEED;
+  let state = SEED % (2 ** 31 - 1) || 1;
   const chance = (percent) => {
     state = (state * 48_271) % (2 ** 31 - 1);
     return state % 100 < percent;

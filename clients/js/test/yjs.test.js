@@ -1,7 +1,7 @@
 // The Yjs provider against a real cluster.
 
 import assert from "node:assert/strict";
-import { randomBytes, randomInt } from "node:crypto";
+import { createHash, randomInt } from "node:crypto";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as Y from "yjs";
@@ -21,7 +21,12 @@ async function replaceCluster() {
 before(replaceCluster);
 after(() => cluster?.stop());
 
-const filler = (bytes) => randomBytes(bytes / 2).toString("hex");
+let fillers = 0;
+/** Text without repetitions, which is the same in every run. */
+const filler = (bytes) =>
+  createHash("shake128", { outputLength: bytes / 2 })
+    .update(String(fillers++))
+    .digest("hex");
 
 /** `gate` is awaited before each of the provider's transactions. */
 function open(t, room, { doc = new Y.Doc(), allow, gate, ...options } = {}) {

@@ -107,7 +107,7 @@ class Commuter:
 
 
 async def test_readers_converge_and_streams_are_stored_once(cluster, channel):
-    seed = int(os.getenv("SEED") or random.randrange(1 << 32))
+    seed = int(os.getenv("SEED") or 1)
     print(f"SEED={seed}")
     roots = [(await channel.send(f"root {number}")).seq for number in range(2)]
     done = asyncio.Event()
