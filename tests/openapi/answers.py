@@ -10,6 +10,10 @@ RESPONSES = DOCUMENT["components"]["responses"]
 UNKNOWN_PATH = {"404": RESPONSES["NotFound"]}
 UNKNOWN_METHOD = {"405": RESPONSES["MethodNotAllowed"]}
 PREFLIGHT = {"204": RESPONSES["Done"], "403": RESPONSES["Forbidden"]}
+PATH_PATTERNS = {
+    template: re.compile(re.sub(r"\{\w+\}", "[^/]*", template.replace(".", r"\.").replace("{file}", ".+")))
+    for template in DOCUMENT["paths"]
+}
 
 
 def sample_misfits(sample):
@@ -38,9 +42,8 @@ def route_of(sample):
     """The method and the path as the description has them. An unknown path is None."""
     method = "GET" if sample["method"] == "HEAD" else sample["method"]
     path = sample["path"].rstrip("/") or "/"
-    for template in DOCUMENT["paths"]:
-        pattern = re.sub(r"\{\w+\}", "[^/]*", template.replace(".", r"\.").replace("{file}", ".+"))
-        if re.fullmatch(pattern, path):
+    for template, pattern in PATH_PATTERNS.items():
+        if pattern.fullmatch(path):
             return method, template
     return method, None
 

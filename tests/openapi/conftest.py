@@ -1,4 +1,5 @@
 import json
+import os
 import queue
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -6,6 +7,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 import cluster
+
+collect_ignore = [] if os.environ.get("ACCORD_SOAK_SEED") else ["test_schemathesis.py"]
 
 ENDPOINT = """
 [[endpoint]]

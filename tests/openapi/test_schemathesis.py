@@ -1,4 +1,8 @@
-"""Requests generated from the description, valid and invalid, find no fault in a real cluster."""
+"""Random requests from the description, valid and invalid, find no fault in a real cluster.
+
+A seed does not repeat all requests, so this test runs only with ACCORD_SOAK_SEED. Reproduce a failure with
+the request that schemathesis prints.
+"""
 
 import json
 import os
@@ -26,7 +30,7 @@ NEVER_SUCCEED = {
 
 
 def test_schemathesis_finds_nothing(tmp_path):
-    seed = os.environ.get("SEED") or "1"
+    seed = os.environ["ACCORD_SOAK_SEED"]
     with cluster.running(tmp_path) as url:
         (tmp_path / "ids.json").write_text(json.dumps(populate(url)))
         program = Path(sys.executable).with_name("schemathesis")
@@ -35,7 +39,7 @@ def test_schemathesis_finds_nothing(tmp_path):
         environment = os.environ | {"PYTHONPATH": str(HERE), "SCHEMATHESIS_HOOKS": "hooks"}
         environment["OPENAPI_TEST_KEY"] = cluster.KEY
         status = subprocess.call(command, cwd=tmp_path, env=environment, timeout=RUN_S_MAX)
-    assert status == 0, f"again: SEED={seed} tests/openapi/check -k schemathesis"
+    assert status == 0, f"again: ACCORD_SOAK_SEED={seed} tests/openapi/check -k schemathesis"
 
     # A run that met only 401 or 404 would find nothing either.
     succeeded = set((tmp_path / "succeeded.txt").read_text().splitlines())
