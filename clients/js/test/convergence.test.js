@@ -2,10 +2,11 @@
 // The seed fixes each client's choices, but not the timing of the nodes.
 
 import assert from "node:assert/strict";
-import { after, before, it } from "node:test";
+import { after, before } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { it, slow } from "./support/tiers.js";
 import { until } from "./support/until.js";
 
 const SEED = Number(process.env.SEED || 1);
@@ -126,7 +127,7 @@ it("a reader that was offline gets changes that replace each other", async (t) =
   await streams[3].end();
 });
 
-it(`clients converge through node kills (replay with SEED=${SEED})`, async (t) => {
+slow(`clients converge through node kills (replay with SEED=${SEED})`, async (t) => {
   await cluster.heal();
   const target = await cluster.channel();
   await cluster.post(target, "root");

@@ -1,10 +1,11 @@
 // Members, invitations, blocks, direct conversations and unread counts on a real cluster.
 
 import assert from "node:assert/strict";
-import { after, before, beforeEach, test } from "node:test";
+import { after, before, beforeEach } from "node:test";
 import { Users } from "../users.js";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { slow, test } from "./support/tiers.js";
 import { until } from "./support/until.js";
 import { read, serve, texts } from "./support/world.js";
 
@@ -67,7 +68,7 @@ test("a private channel follows its members, and counts stay current through a n
   await becomes(unread(onPhone, id), undefined);
 });
 
-test("a connected client marks and checks its node without requests, through a node kill", async (t) => {
+slow("a connected client marks and checks its node without requests, through a node kill", async (t) => {
   const accord = connect(t, cluster.urls, { token: cluster.token("reader"), pingMs: 50 });
   await accord.addMember(server, general.id, "reader");
   for (const text of ["one", "two"]) await cluster.post(general, text);

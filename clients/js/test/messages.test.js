@@ -1,9 +1,10 @@
 // One node with tokens and rate limits: changes, threads, streams, search, retention and deletion.
 
 import assert from "node:assert/strict";
-import { after, before, describe, it } from "node:test";
+import { after, before, describe } from "node:test";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { it, slow } from "./support/tiers.js";
 import { until } from "./support/until.js";
 import { read, texts } from "./support/world.js";
 
@@ -127,7 +128,7 @@ describe("messages that change", () => {
     ]);
   });
 
-  it("stream exactly once through the rate limit", async (t) => {
+  slow("stream exactly once through the rate limit", async (t) => {
     const [a, b] = await pair(t);
     // The two streams exceed the burst of 600 appends, since a full append cannot be combined with the next.
     const tokens = Array.from({ length: 400 }, (_, index) => `${index} `.padEnd(1024, "."));

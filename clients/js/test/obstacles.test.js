@@ -2,13 +2,14 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { after, before, describe, it } from "node:test";
+import { after, before, describe } from "node:test";
 import { promisify } from "node:util";
 import { launchBrowser } from "./support/browser.js";
 import { connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
 import { keepFailure } from "./support/failure.js";
 import { ID, page, scripted } from "./support/scripted.js";
+import { it, slow } from "./support/tiers.js";
 import { serve, startSite, texts } from "./support/world.js";
 
 const html = () => new Response("<p>Back soon</p>", { headers: { "Content-Type": "text/html" } });
@@ -110,7 +111,7 @@ describe("a real node", () => {
     ["fetch", "delete globalThis.fetch;", /^rejected This runtime has no fetch/],
     ["WebSocket", "delete globalThis.WebSocket;", /^rejected .*no WebSocket/],
   ]) {
-    it(`a send is stored or rejected in a runtime without ${name}`, async () => {
+    slow(`a send is stored or rejected in a runtime without ${name}`, async () => {
       assert.match(await run(setup, SEND), expected);
     });
   }
@@ -122,7 +123,7 @@ describe("a real node", () => {
     );
   });
 
-  it("a send is rejected if a proxy removes the CORS headers", async (t) => {
+  slow("a send is rejected if a proxy removes the CORS headers", async (t) => {
     const proxy = await serve((_, response) => response.end("[]"));
     const browser = await launchBrowser();
     t.after(async () => {

@@ -1,10 +1,11 @@
 // Key-value state and signals: rare orders of frames against scripted nodes, and then a real cluster.
 
 import assert from "node:assert/strict";
-import { after, before, describe, it } from "node:test";
+import { after, before, describe } from "node:test";
 import { becomes, connect } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
 import { ID, scripted } from "./support/scripted.js";
+import { it, slow } from "./support/tiers.js";
 import { until } from "./support/until.js";
 import { read, texts } from "./support/world.js";
 
@@ -338,7 +339,7 @@ describe("three nodes", () => {
     await becomes(() => ({ ...game.values }), { seat: "sample-user", players: 1 });
   });
 
-  it("apply each addition once through the loss of each node", async (t) => {
+  slow("apply each addition once through the loss of each node", async (t) => {
     const target = await cluster.channel();
     const channels = [await open(t, target, 0), await open(t, target, 1)];
     const sums = [];

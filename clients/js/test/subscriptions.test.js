@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { text as readText } from "node:stream/consumers";
-import { after, before, beforeEach, test } from "node:test";
+import { after, before, beforeEach } from "node:test";
 import { Webhook } from "standardwebhooks";
 import { AccordError } from "../accord.js";
 import {
@@ -18,6 +18,7 @@ import {
 } from "../subscriptions.js";
 import { becomes } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { slow, test } from "./support/tiers.js";
 import { until } from "./support/until.js";
 import { read, serve, texts } from "./support/world.js";
 
@@ -189,30 +190,33 @@ test("a batch that is given back delays only its channel", async (t) => {
   await isBehind(consumer, 1);
 });
 
-test("a consumer that outlasts its lease reports that, and does not start the pull's other batches", async (t) => {
-  await postInChannels("one", "two");
-  const [slow, other] = [await subscribe(t, { leaseMs: 1_000 }), await subscribe(t)];
-  await isBehind(slow, 2);
-  const batches = slow[Symbol.asyncIterator]();
-  await batches.next();
-  const taken = other[Symbol.asyncIterator]();
-  const { value: first } = await taken.next();
-  await first.ack();
-  const { value: second } = await taken.next();
-  await second.ack();
-  await taken.return();
-  await cluster.post(general, "three");
-  const { value: third } = await batches.next();
-  assert.deepEqual(texts(third.events), ["three"]);
+slow(
+  "a consumer that outlasts its lease reports that, and does not start the pull's other batches",
+  async (t) => {
+    await postInChannels("one", "two");
+    const [slow, other] = [await subscribe(t, { leaseMs: 1_000 }), await subscribe(t)];
+    await isBehind(slow, 2);
+    const batches = slow[Symbol.asyncIterator]();
+    await batches.next();
+    const taken = other[Symbol.asyncIterator]();
+    const { value: first } = await taken.next();
+    await first.ack();
+    const { value: second } = await taken.next();
+    await second.ack();
+    await taken.return();
+    await cluster.post(general, "three");
+    const { value: third } = await batches.next();
+    assert.deepEqual(texts(third.events), ["three"]);
 
-  // Another consumer holds the batch now, so its first receipt has expired.
-  const retaken = other[Symbol.asyncIterator]();
-  assert.deepEqual(texts((await retaken.next()).value.events), ["three"]);
-  await assert.rejects(third.ack(), { problem: "/problems/receipt-expired", receipts: [third.receipt] });
-  await Promise.all([batches.return(), retaken.return()]);
-});
+    // Another consumer holds the batch now, so its first receipt has expired.
+    const retaken = other[Symbol.asyncIterator]();
+    assert.deepEqual(texts((await retaken.next()).value.events), ["three"]);
+    await assert.rejects(third.ack(), { problem: "/problems/receipt-expired", receipts: [third.receipt] });
+    await Promise.all([batches.return(), retaken.return()]);
+  },
+);
 
-test("two loops get every message in order, while each node dies", async (t) => {
+slow("two loops get every message in order, while each node dies", async (t) => {
   const channels = await postInChannels("first", "second", "third");
   const consumer = await subscribe(t, { leaseMs: 3_000, eventsMax: 5 });
   const heads = new Map(channels.map(({ id }) => [id, 0]));
@@ -240,7 +244,7 @@ test("two loops get every message in order, while each node dies", async (t) => 
   await working;
 });
 
-test("a loop waits through an outage, and repeats its acknowledgement", async (t) => {
+slow("a loop waits through an outage, and repeats its acknowledgement", async (t) => {
   await cluster.post(general, "before");
   const consumer = await subscribe(t);
   const batches = consumer[Symbol.asyncIterator]();

@@ -3,12 +3,13 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { json } from "node:stream/consumers";
-import { after, before, beforeEach, describe, it } from "node:test";
+import { after, before, beforeEach, describe } from "node:test";
 import { AccordError } from "../accord.js";
 import { deleteAgent, getAgent, listAgents, putAgent } from "../agents.js";
 import { PermanentError, runJob, Worker } from "../worker.js";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { it, slow } from "./support/tiers.js";
 import { until } from "./support/until.js";
 import { read, serve, texts } from "./support/world.js";
 
@@ -228,7 +229,7 @@ describe("a worker", () => {
     assert.equal((await answerOf(await cluster.post(channel, "/bot"))).message, "6");
   });
 
-  it("renews the lease of a silent handler, and aborts it when the job is cancelled", async (t) => {
+  slow("renews the lease of a silent handler, and aborts it when the job is cancelled", async (t) => {
     const { ends } = work(t, (job) => once(job.signal, "abort").then(() => "late"), { leaseMs: 15_000 });
     const command = await cluster.post(channel, "/bot");
     const { lease_expires_at } = await reaches(command, "running");
@@ -288,7 +289,7 @@ describe("a worker", () => {
     assert.equal((await jobOf(command)).attempt, 1);
   });
 
-  it("gives up its lease while all nodes are down, and claims again when they return", async (t) => {
+  slow("gives up its lease while all nodes are down, and claims again when they return", async (t) => {
     let runs = 0;
     const handler = (job) => (++runs === 1 ? once(job.signal, "abort") : "recovered");
     const worker = work(t, handler, { leaseMs: 2_000 });

@@ -2,13 +2,14 @@
 
 import assert from "node:assert/strict";
 import { createHash, randomInt } from "node:crypto";
-import { after, before, test } from "node:test";
+import { after, before } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import * as Y from "yjs";
 import { decodeRecord, encodeRecord, listOrphans, listRecords, withDocument } from "../yjs/records.js";
 import { AccordProvider } from "../yjs.js";
 import { becomes, connect } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { slow, test } from "./support/tiers.js";
 import { until } from "./support/until.js";
 
 let cluster;
@@ -229,7 +230,7 @@ test("an upload in parts continues after the provider is destroyed, and a refusa
   await becomes(() => viewer.warnings.map(({ status }) => status), [403]);
 });
 
-test("cursors reach a viewer, return with a new provider, and end with a crashed client", async (t) => {
+slow("cursors reach a viewer, return with a new provider, and end with a crashed client", async (t) => {
   const room = await cluster.channel();
   const first = open(t, room);
   // Without the periodic renewal and timeout, only the provider can add or remove a cursor.
@@ -252,7 +253,7 @@ test("cursors reach a viewer, return with a new provider, and end with a crashed
   await becomes(seen, undefined);
 });
 
-test("concurrent writers and compactors never remove stored text", async (t) => {
+slow("concurrent writers and compactors never remove stored text", async (t) => {
   const room = await cluster.channel();
   // With such a short lease, they often take the lock from each other.
   const editors = [20, 200, 10_000].map((leaseMs) => open(t, room, { leaseMs }));
@@ -276,7 +277,7 @@ test("concurrent writers and compactors never remove stored text", async (t) => 
   );
 });
 
-test("a paster that stalls at any step blocks nobody, and can still finish", async (t) => {
+slow("a paster that stalls at any step blocks nobody, and can still finish", async (t) => {
   // The lock, two parts, the head and the release.
   for (let steps = 1; steps < 5; steps++) {
     const room = await cluster.channel();
@@ -297,7 +298,7 @@ test("a paster that stalls at any step blocks nobody, and can still finish", asy
   }
 });
 
-test("a compactor that stalls at any step loses nothing, and another one finishes its work", async (t) => {
+slow("a compactor that stalls at any step loses nothing, and another one finishes its work", async (t) => {
   // The edit, the lock, two parts, the head with 126 deletions, the other deletions and the release.
   for (let steps = 1; steps < 7; steps++) {
     const room = await cluster.channel();
@@ -359,7 +360,7 @@ test("a writer that learns of its own commit only after the lease keeps the part
   assert.ok(textOf(await until("the release", () => releases[index])) === pasted);
 });
 
-test("a document outlives more edits than the state holds, up to its size limit", async (t) => {
+slow("a document outlives more edits than the state holds, up to its size limit", async (t) => {
   const room = await cluster.channel();
   const editors = [open(t, room), open(t, room)];
   // The undo history keeps deleted text in this document, but must not keep it in the cluster.
@@ -402,7 +403,7 @@ test("malformed records are reported and kept, and a long history is compacted b
   assert.deepEqual([listRecords(values).length, textOf(values)], [1, `${seeded}b`]);
 });
 
-test("an editor stores again what a recovery has lost", async (t) => {
+slow("an editor stores again what a recovery has lost", async (t) => {
   // The recovery would otherwise copy the large documents of the other tests.
   await replaceCluster();
   const room = await cluster.channel();

@@ -7,6 +7,8 @@ from support import ANONYMOUS_MANAGE, Cluster
 from accord_client import AsyncAccord
 
 os.environ["no_proxy"] = "127.0.0.1"
+# Each client would spend tens of milliseconds on the machine's certificates, which no test needs.
+os.environ["SSL_CERT_FILE"] = ""
 
 
 @pytest.fixture(scope="session")

@@ -60,6 +60,7 @@ async def test_a_bad_token_is_final(cluster, token):
             await accord.servers()
 
 
+@pytest.mark.slow
 async def test_tokens_are_fetched_when_due_and_never_logged(cluster, channel, caplog):
     caplog.set_level(logging.DEBUG)
     last = cluster.token("bea")
@@ -113,6 +114,7 @@ async def test_a_refused_join_renews_the_token_of_its_socket(cluster, channel):
             assert await watch.get() == Connection(1)
 
 
+@pytest.mark.slow
 async def test_rate_limits_keep_the_order(channel):
     sent = await asyncio.gather(*(channel.send(str(number)) for number in range(12)))
     assert [message.seq for message in sent] == list(range(1, 13))
@@ -135,6 +137,7 @@ async def test_a_ban_ends_one_subscription_only(cluster, accord, channel):
             assert await take_messages(lasting, 1) == [sent]
 
 
+@pytest.mark.slow
 async def test_more_channels_than_the_rate_allows_are_all_joined_again(cluster, accord, channel):
     async with AsyncExitStack() as stack:
         subscriptions = []

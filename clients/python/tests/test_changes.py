@@ -73,6 +73,7 @@ async def test_watches_of_one_channel_resume_from_their_own_positions(channel):
             assert saved == whole.messages
 
 
+@pytest.mark.slow
 async def test_a_slow_watch_loses_nothing_and_delays_no_other(accord, channel, monkeypatch):
     monkeypatch.setattr("accord_client._feed.EVENTS_MAX", 5)
     monkeypatch.setattr("accord_client._session._ROOM_S_MAX", 0.01)

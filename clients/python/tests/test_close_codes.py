@@ -72,6 +72,7 @@ async def test_codes_that_are_final(codes, kind):
         assert (ended.type, len(tokens)) == (kind, len(codes))
 
 
+@pytest.mark.slow
 async def test_an_outage_of_the_identity_provider_signs_nobody_out():
     upgrades, offered = [], asyncio.Queue()
     answers = ["old", OSError("the provider is down"), "new", "new"]

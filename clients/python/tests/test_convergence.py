@@ -106,6 +106,7 @@ class Commuter:
             await asyncio.sleep(self.rng.random() / 2)
 
 
+@pytest.mark.slow
 async def test_readers_converge_and_streams_are_stored_once(cluster, channel):
     seed = int(os.getenv("SEED") or 1)
     print(f"SEED={seed}")

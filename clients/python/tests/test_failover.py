@@ -19,6 +19,7 @@ def cluster(tmp_path):
         yield cluster
 
 
+@pytest.mark.slow
 async def test_each_node_is_killed_in_turn(cluster, channel):
     async with channel.subscribe() as events:
         for node in (1, 2, 3):
@@ -33,6 +34,7 @@ async def test_each_node_is_killed_in_turn(cluster, channel):
     assert len(await channel.history(limit=1000)) == 900
 
 
+@pytest.mark.slow
 async def test_transactions_and_a_watch_of_the_state_outlive_their_node(cluster, channel):
     async with channel.watch(state=True) as watch:
         adding = asyncio.gather(*(channel.transact(add={"n": 1}) for _ in range(40)))
@@ -54,6 +56,7 @@ def test_a_node_is_killed_under_the_sync_client(cluster):
         assert received == list(sent) == channel.history(limit=1000)
 
 
+@pytest.mark.slow
 async def test_a_reader_leaves_a_frozen_node_and_stays_present(cluster, channel):
     async with channel.subscribe() as events, AsyncAccord(cluster.urls[2], username="bea") as bea:
         same = await bea.channel(channel.server_id, channel.id)
@@ -69,6 +72,7 @@ async def test_a_reader_leaves_a_frozen_node_and_stays_present(cluster, channel)
                 assert not isinstance(event, Presence)
 
 
+@pytest.mark.slow
 async def test_a_reader_learns_on_its_socket_that_the_node_cannot_serve(
     cluster, channel, monkeypatch
 ):
@@ -81,6 +85,7 @@ async def test_a_reader_learns_on_its_socket_that_the_node_cannot_serve(
         assert lost.reason == "the node cannot serve requests"
 
 
+@pytest.mark.slow
 async def test_a_subscription_outlasts_an_outage_and_a_send_reports_its_key(cluster, channel):
     hasty = AsyncAccord(cluster.urls, username="ada", timeout=1)
     async with hasty, channel.subscribe() as events:
@@ -94,6 +99,7 @@ async def test_a_subscription_outlasts_an_outage_and_a_send_reports_its_key(clus
         assert await take_messages(events, 1) == [sent] == await channel.history()
 
 
+@pytest.mark.slow
 async def test_a_stream_gives_up_without_a_majority(cluster, channel, monkeypatch):
     monkeypatch.setattr("accord_client._stream._CLEANUP_S_MAX", 0.1)
 

@@ -347,6 +347,7 @@ def test_the_sync_client(guarded):
             assert list(mine) == []
 
 
+@pytest.mark.slow
 async def test_the_list_and_a_private_channel_outlast_a_node_kill(guarded, user, server):
     ada, bea = user("ada"), user("bea")
     kept, lost = [
@@ -373,6 +374,7 @@ async def test_the_list_and_a_private_channel_outlast_a_node_kill(guarded, user,
             await asyncio.to_thread(guarded.start, 1)
 
 
+@pytest.mark.slow
 async def test_a_private_channel_resumes_after_its_node_lost_contact(
     guarded, user, server, monkeypatch
 ):

@@ -160,6 +160,7 @@ async def test_a_node_that_ends_a_subscription_with_503_is_left():
     ],
 )
 @pytest.mark.parametrize(("first_seq", "method"), [(1, "PUT"), (7, "GET")])
+@pytest.mark.slow
 async def test_a_refused_or_unanswered_mark_fails_no_send(refusal, first_seq, method, monkeypatch):
     monkeypatch.setattr("accord_client._marks._INTERVAL_S", 0)
     marked = asyncio.Event()

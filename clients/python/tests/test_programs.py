@@ -107,6 +107,7 @@ def test_a_logging_handler_posts_only_the_records_of_the_program(run, channel):
     assert texts(channel) == ["direct", "queued", "flushed at exit"]
 
 
+@pytest.mark.slow
 def test_a_token_function_may_log_during_a_handlers_post(run):
     # The node's refusal of the token proves that the function has returned.
     program = """
@@ -123,6 +124,7 @@ def test_a_token_function_may_log_during_a_handlers_post(run):
     assert run(HANDLER, program) == "401\n"
 
 
+@pytest.mark.slow
 def test_an_async_logging_handler_does_not_feed_itself(run, channel):
     run("""
         async def main():
@@ -137,6 +139,7 @@ def test_an_async_logging_handler_does_not_feed_itself(run, channel):
     assert texts(channel) == ["once"]
 
 
+@pytest.mark.slow
 def test_clients_work_during_exit(run, channel):
     run("""
         URL = URL.replace("127.0.0.1", "localhost")
@@ -170,6 +173,7 @@ def test_clients_work_during_exit(run, channel):
     ],
     ids=["sync", "async"],
 )
+@pytest.mark.slow
 def test_an_unclosed_client_sends_its_read_marks(cluster, run, channel, program):
     channel.add_member(user := uuid4().hex)
     run(f"USER = {user!r}", program)
@@ -187,6 +191,7 @@ def test_a_client_works_without_a_thread_of_its_own(cluster, channel, monkeypatc
         assert same.send("no thread") == next(same.messages(after=0))
 
 
+@pytest.mark.slow
 def test_a_client_works_after_a_fork(run, channel):
     run("""
         import warnings
@@ -206,6 +211,7 @@ def test_a_client_works_after_a_fork(run, channel):
     assert texts(channel) == ["before", "child", "after"]
 
 
+@pytest.mark.slow
 def test_dropped_clients_release_their_threads_and_sockets(run):
     run("""
         def count():
@@ -245,6 +251,7 @@ class AlarmError(Exception):
 @pytest.mark.timeout(180, method="thread")
 @pytest.mark.filterwarnings("ignore:coroutine 'Reader._take' was never awaited")
 @pytest.mark.parametrize("kind", ["messages", "subscribe", "watch"])
+@pytest.mark.slow
 def test_exceptions_from_a_signal_handler_lose_no_message(channel, kind):
     count, received, interruptions = 50, [], 0
 

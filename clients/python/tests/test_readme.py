@@ -9,6 +9,7 @@ import pytest
 
 # The limit is per program, because these take as long as ten tests.
 @pytest.mark.timeout(0)
+@pytest.mark.slow
 def test_the_examples_run_as_printed(cluster):
     readme = (Path(__file__).parent.parent / "README.md").read_text()
     readme = re.sub(r"http://127.0.0.1:808(\d)", lambda url: cluster.urls[int(url[1]) - 1], readme)

@@ -36,6 +36,7 @@ def rejoin_node_3(cluster):
     cluster.start(3)
 
 
+@pytest.mark.slow
 async def test_a_subscription_reports_a_recovery_and_continues(cluster, channel, monkeypatch):
     monkeypatch.setattr("accord_client._history.PAGE_ITEMS", 1)
     kept = await channel.send("kept")

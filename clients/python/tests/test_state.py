@@ -144,6 +144,7 @@ async def test_a_partial_state_is_not_caught_up():
         assert ((await watch.get()).pos, await watch.get()) == ("0.2", CaughtUp())
 
 
+@pytest.mark.slow
 async def test_a_snapshot_may_arrive_slower_than_every_timeout(monkeypatch):
     for name in ("_session._READY_CHECK_S", "_session._PING_S", "_http.ANSWER_S_MAX"):
         monkeypatch.setattr(f"accord_client.{name}", 0.3)
@@ -184,6 +185,7 @@ def test_a_snapshot_replaces_the_state_and_covers_earlier_changes():
     assert (state.values, state.versions) == ({"kept": 3}, {"kept": "1.10"})
 
 
+@pytest.mark.slow
 async def test_a_full_state_arrives_as_one_snapshot(channel):
     value = "x" * 60_000
     with pytest.raises(AccordError) as full:
@@ -208,6 +210,7 @@ async def test_signals_reach_the_other_watches(cluster, channel):
         await channel.signal("é" * 1024)
 
 
+@pytest.mark.slow
 def test_threads_lose_no_update(cluster):
     with Accord(cluster.urls, username="ada") as accord, ThreadPoolExecutor(3) as pool:
         channel = accord.channel("Tests", uuid4().hex, create=True)

@@ -121,6 +121,7 @@ async def test_the_block_ends_when_someone_ends_the_message(channel, action, kee
     assert (await channel.get(stream.seq)).message == ""
 
 
+@pytest.mark.slow
 async def test_empty_writes_are_throttled_and_detect_a_stop(channel):
     began = time.monotonic()
     async with channel.stream() as stream:
@@ -141,6 +142,7 @@ async def test_empty_writes_are_throttled_and_detect_a_stop(channel):
     assert (await channel.get(stream.seq)).message == "text"
 
 
+@pytest.mark.slow
 async def test_a_stream_over_the_size_limit_fails_and_is_interrupted(channel):
     async def write_forever():
         async with channel.stream() as stream:
@@ -163,6 +165,7 @@ async def test_closing_the_client_ends_its_streams(accord, channel):
         await close_early()
 
 
+@pytest.mark.slow
 async def test_low_rate_and_size_limits_only_slow_a_stream_down(tmp_path, caplog):
     caplog.set_level("INFO", "accord_client")
     limits = """

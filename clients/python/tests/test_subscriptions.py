@@ -174,6 +174,7 @@ async def test_an_expired_lease_causes_a_repeat_and_does_not_end_the_loop(accord
         assert texts(await slow.get()) == ["next"]
 
 
+@pytest.mark.slow
 async def test_a_batch_with_little_of_its_lease_left_is_pulled_again(accord, server):
     async with consume(accord, server) as batches:
         while not batches._unread:
@@ -221,6 +222,7 @@ def test_a_loop_that_restarts_after_an_exception_gets_the_batch_again(cluster):
     assert attempts == [(["hello"], 1), (["hello"], 2)]
 
 
+@pytest.mark.slow
 def test_threads_share_a_subscription_through_the_death_of_their_node(tmp_path):
     seen, is_complete = {}, threading.Event()
 

@@ -315,6 +315,7 @@ async def test_a_webhook_runs_the_same_handler(tmp_path):
                     await accord.run_job({"job": command.id}, {}, handler)
 
 
+@pytest.mark.slow
 async def test_an_answer_survives_the_death_of_each_node(tmp_path):
     pieces = asyncio.Queue()
 
