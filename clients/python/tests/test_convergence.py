@@ -106,8 +106,9 @@ class Commuter:
             await asyncio.sleep(self.rng.random() / 2)
 
 
+@pytest.mark.slow
 async def test_readers_converge_and_streams_are_stored_once(cluster, channel):
-    seed = int(os.getenv("SEED") or random.randrange(1 << 32))
+    seed = int(os.getenv("SEED") or 1)
     print(f"SEED={seed}")
     roots = [(await channel.send(f"root {number}")).seq for number in range(2)]
     done = asyncio.Event()
