@@ -66,7 +66,8 @@ def test_the_manifests_agree() -> None:
 def create_secrets(folder: Path) -> str:
     """Runs the manual's first commands in a copy of the folder. Returns the token."""
     shutil.copytree(FOLDER, folder, ignore=shutil.ignore_patterns("*.key", "*.pem", "*.secret"))
-    script = (ROOT / "docs/kubernetes.md").read_text().split("```sh\n")[1].split("```")[0]
+    manual = (ROOT / "docs/operate/containers.md").read_text().split("## Kubernetes")[1]
+    script = manual.split("```sh\n")[1].split("```")[0]
     path = f"{program().parent}:{os.environ['PATH']}"
     return run("sh", "-ec", script, cwd=folder, env={"PATH": path})
 
