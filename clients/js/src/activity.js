@@ -35,7 +35,7 @@ export function presenceOf({ count, users, display_names }) {
 }
 
 /**
- * The rules are those of docs/agents.md.
+ * The rules are those of docs/reference/protocol.md.
  * @param {readonly Answer[]} answers
  * @param {Delta} delta
  * @returns {readonly Answer[]}

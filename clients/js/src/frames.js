@@ -1,4 +1,4 @@
-// The frames of `/api/connect`, as docs/protocol.md describes them.
+// The frames of `/api/connect`, as docs/reference/protocol.md describes them.
 
 /** @import { Answer, Change, Membership, Message, Presence, Signal } from "./types.js" */
 

@@ -1,4 +1,4 @@
-// The data of durable subscriptions, as docs/subscriptions.md describes it.
+// The data of durable subscriptions, as docs/build/subscriptions.md describes it.
 
 /** @import { Change, Message } from "../accord.js" */
 

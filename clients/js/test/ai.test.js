@@ -135,7 +135,7 @@ describe("the AI SDK's chat", () => {
     assert.match(chat.error.message, /No agent/);
   });
 
-  it("runs the README's component in strict mode, and leaves the job running when it unmounts", async (t) => {
+  it("runs API.md's component in strict mode, and leaves the job running when it unmounts", async (t) => {
     let finish;
     await work(t, async (job) => {
       await job.stream("One");
@@ -148,7 +148,7 @@ describe("the AI SDK's chat", () => {
       import { createRoot } from "react-dom/client";
       const accord = new Accord(${JSON.stringify(world.cluster.urls)}, { username: "sample-a" });
       const [server, id] = ${JSON.stringify([server, id])};
-      ${read("README.md").match(/```tsx\n(.*?)```/s)[1]}
+      ${read("API.md").match(/```tsx\n(.*?)```/s)[1]}
       const root = createRoot(document.querySelector("main"));
       window.mount = async () =>
         root.render(<StrictMode><Assistant key={Math.random()} history={await transport.loadMessages()} /></StrictMode>);

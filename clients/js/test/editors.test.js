@@ -1,4 +1,4 @@
-// The README's editors and y-indexeddb in Chromium, with the Yjs provider.
+// API.md's editors and y-indexeddb in Chromium, with the Yjs provider.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
@@ -8,7 +8,7 @@ import { inTime } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
 
 const example = (title) =>
-  read("README.md").match(new RegExp(`### ${title}\n.*?\`\`\`jsx?\n(.*?)\`\`\``, "s"))[1];
+  read("API.md").match(new RegExp(`### ${title}\n.*?\`\`\`jsx?\n(.*?)\`\`\``, "s"))[1];
 
 const SOURCES = {
   tiptap: `${example("Tiptap")}

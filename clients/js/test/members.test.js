@@ -101,11 +101,11 @@ test("a direct conversation is hidden, returns, and is blocked", async (t) => {
   assert.equal((await cy.channel(server, id).send("again")).seq, 2);
 });
 
-test("a guest runs the README's examples, and another guest sees only the public channel", async (t) => {
+test("a guest runs API.md's examples, and another guest sees only the public channel", async (t) => {
   const [accord, other] = ["sample-user", "sample-other"].map((username) =>
     connect(t, cluster.urls, { username }),
   );
-  const text = read("README.md").match(/## Private channels.*## Inbox/s)[0];
+  const text = read("API.md").match(/## Private channels.*## Inbox/s)[0];
   const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
   const run = new (async () => {}).constructor("accord", "server", "general", "console", examples.join(""));
   await run(accord, { id: server }, accord.channel(server, general.id), { log() {} });
@@ -219,7 +219,7 @@ test("the inbox has previews, mentions and preferences, most recent first", asyn
 test("a search covers a server, and a timeline omits replies", async (t) => {
   const accord = signIn(t, "kim");
   const channel = accord.channel(server, general.id);
-  const text = read("README.md").match(/## Inbox.*?```js\n(.*?)```/s)[1];
+  const text = read("API.md").match(/## Inbox.*?```js\n(.*?)```/s)[1];
   const run = new (async () => {}).constructor("accord", "server", "general", "console", text);
   await accord.joinChannel(server, general.id);
   await run(accord, { id: server }, channel, { log() {} });
@@ -245,8 +245,8 @@ test("a search covers a server, and a timeline omits replies", async (t) => {
   );
 });
 
-test("the README's examples of invitations and external ids run", async (t) => {
-  const text = read("README.md")
+test("API.md's examples of invitations and external ids run", async (t) => {
+  const text = read("API.md")
     .match(/## Server members.*## Conditional/s)[0]
     .replace(/## Exporting.*?\n## /s, "");
   const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);

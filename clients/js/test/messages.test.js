@@ -113,10 +113,10 @@ describe("messages that change", () => {
     );
   });
 
-  it("run the README's examples as printed", async (t) => {
+  it("run API.md's examples as printed", async (t) => {
     const [general] = await pair(t);
-    const [text] = read("README.md").split("## Private channels");
-    const examples = [...text.matchAll(/```js\n(.*?)```/gs)].slice(1).map(([, code]) => code);
+    const [text] = read("API.md").split("## Private channels");
+    const examples = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, code]) => code);
     const run = new (async () => {}).constructor("general", "console", examples.join(""));
     await run(general, { log() {} });
     assert.deepEqual(texts(await current(general)), [

@@ -8,9 +8,9 @@ import { becomes } from "./support/clients.js";
 import { until } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
 
-/** The README's components, once for each channel or thread that `show` is given. */
+/** API.md's components, once for each channel or thread that `show` is given. */
 async function application(urls) {
-  const [text] = read("README.md").split("## Yjs");
+  const [text] = read("API.md").split("## Yjs");
   const examples = [...text.matchAll(/```jsx\n(.*?)```/gs)].map(([, code]) => code);
   const contents = `${examples.join("")}
     import { Accord } from "accord-client";

@@ -328,9 +328,9 @@ describe("three nodes", () => {
     assert.deepEqual([username, typeof session, data, own], ["sample-0", "string", { x: 1 }, []]);
   });
 
-  it("run the README's example", async (t) => {
+  it("run API.md's example", async (t) => {
     const { server, id } = await cluster.channel();
-    const [, example] = read("README.md").match(/## State and signals\n.*?```js\n(.*?)```/s);
+    const [, example] = read("API.md").match(/## State and signals\n.*?```js\n(.*?)```/s);
     const accord = connect(t, cluster.urls, { username: "sample-a" });
     const AsyncFunction = (async () => {}).constructor;
     const run = new AsyncFunction("accord", "server", "id", "console", `${example}; return game;`);

@@ -83,9 +83,9 @@ async function isBehind(consumer, count) {
   }, [count, true]);
 }
 
-/** Runs the README's nth example of subscriptions. */
+/** Runs API.md's nth example of subscriptions. */
 function runExample(index, scope) {
-  const [text] = read("README.md").match(/## Durable subscriptions.*## AI SDK/s);
+  const [text] = read("API.md").match(/## Durable subscriptions.*## AI SDK/s);
   const code = [...text.matchAll(/```js\n(.*?)```/gs)][index][1].replace(/^import .*$/m, "");
   return new (async () => {}).constructor(...Object.keys(scope), code)(...Object.values(scope));
 }
@@ -124,7 +124,7 @@ test("a loop throws without the right, and when its subscription is deleted", as
   await ended;
 });
 
-test("the README's loop follows a new channel, and stops while it waits", async () => {
+test("API.md's loop follows a new channel, and stops while it waits", async () => {
   await cluster.post(general, "old");
   const indexed = [];
   let stop;
@@ -258,7 +258,7 @@ test("a loop waits through an outage, and repeats its acknowledgement", async (t
   await batches.return();
 });
 
-test("the README's endpoint verifies a pushed batch", async (t) => {
+test("API.md's endpoint verifies a pushed batch", async (t) => {
   const pushed = [];
   const scope = { Webhook, secret: SECRET, handle: (batch) => pushed.push(...texts(batch.events)) };
   let last;

@@ -333,9 +333,9 @@ describe("a worker", () => {
     assert.throws(() => runJob(cluster.urls, { body: {}, headers: {} }, () => ""), /Accord-Lease/);
   });
 
-  it("runs the README's examples, in a direct conversation too", async (t) => {
+  it("runs API.md's examples, in a direct conversation too", async (t) => {
     const accord = connect(t, cluster.urls, { token: cluster.token("sample-a", { allow: ["manage"] }) });
-    const [text] = read("README.md").match(/## Agents of a server.*?### Steps/s);
+    const [text] = read("API.md").match(/## Agents of a server.*?### Steps/s);
     const code = [...text.matchAll(/```js\n(.*?)```/gs)].map(([, block]) => block).join("");
     const names = { accord, server: { id: channel.server }, nodes: cluster.urls, token, putAgent, Worker };
     const body = `${code.replace(/^import .*/gm, "")}; return { worker, direct };`;
