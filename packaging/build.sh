@@ -47,10 +47,8 @@ fish fish/vendor_completions.d/accord.fish
 FILES
     install -D -m 644 -t "$prefix/lib/systemd/system" packaging/systemd/accord*
     install -D -m 755 -t "$prefix/libexec/accord" packaging/systemd/backup
-    install -D -m 644 -t "$prefix/share/doc/accord" LICENSE README.md CHANGELOG.md cluster.toml
-    install -D -m 644 -t "$prefix/share/doc/accord/docs" docs/*.md docs/openapi.json docs/page.png
-    install -D -m 644 -t "$prefix/share/doc/accord/deploy" deploy/alerts.yml deploy/dashboard.json
-    install -D -m 644 -t "$prefix/share/doc/accord/deploy/kubernetes" deploy/kubernetes/*.{yaml,toml}
+    python3 packaging/manual.py "$prefix/share/doc/accord"
+    install -D -m 644 -t "$prefix/share/doc/accord" LICENSE CHANGELOG.md
     python3 packaging/notices.py >"$prefix/share/doc/accord/THIRD-PARTY-NOTICES.txt"
     cp "$prefix/share/doc/accord/"{LICENSE,THIRD-PARTY-NOTICES.txt} "$made"
 }

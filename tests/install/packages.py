@@ -122,7 +122,7 @@ def test_the_package_works_in_a_clean_root(tmp_path: Path) -> None:
     assert b".TH accord" in gzip.decompress((root / "usr/share/man/man1/accord.1.gz").read_bytes())
     assert (root / "usr/share/bash-completion/completions/accord").is_file()
 
-    # The steps of docs/install.md, for one machine.
+    # The steps of docs/operate/install.md, for one machine.
     run(*as_root, "accord", "init", "--hosts", "127.0.0.1", "--out", "/root/cluster")
     run(*as_root, "sh", "-c", "install -g accord -m 640 -t /etc/accord /root/cluster/127.0.0.1/*")
     run(*as_service, "accord", "check", "--strict")

@@ -2,11 +2,9 @@
 
 import json
 import re
-import ssl
-import urllib.request
 from pathlib import Path
 
-from support import ROOT, Chat, free_ports, need, program, run, running, until
+from support import ROOT, need, run
 
 ALERTS = ROOT / "deploy" / "alerts.yml"
 DASHBOARD = ROOT / "deploy" / "dashboard.json"
@@ -25,41 +23,12 @@ def metrics_in(query: str) -> set[str]:
     return set(re.findall(r"\b[a-z_]\w*\b(?! *\()", without_labels)) - NOT_METRICS
 
 
-def test_every_metric_exists(tmp_path: Path) -> None:
+def test_every_metric_exists(scraped_metrics: str) -> None:
     queries = dashboard_queries() + re.findall(r"expr: (.*)", ALERTS.read_text())
     named = {name for query in queries for name in metrics_in(query)}
     named |= set(re.findall(r"label_values\((\w+)", DASHBOARD.read_text()))
     assert {"accord_ready", "accord_fsync_seconds_bucket", "process_open_fds"} <= named
-
-    # Some metrics have samples only with TLS, an agent, a peer and a subscription that is behind.
-    api, peer = free_ports(2)
-    hosts = ["127.0.0.1", "127.0.0.2"]
-    ports = ["--api-port", str(api), "--peer-port", str(peer)]
-    run(program(), "init", "--hosts", *hosts, *ports, "--data-dir", "data", cwd=tmp_path)
-    one, two = (tmp_path / "cluster" / host for host in hosts)
-    with (
-        running(program(), "serve", "--node", 1, cwd=one),
-        running(program(), "serve", "--node", 2, cwd=two),
-    ):
-        url, ca = f"https://127.0.0.1:{api}", str(one / "ca.pem")
-        token = run(program(), "token", "--user", "ada", "--allow", "manage", cwd=one)
-        env = {"ACCORD_URLS": url, "ACCORD_CA_FILE": ca, "ACCORD_TOKEN": token}
-        chat = Chat([program()], env)
-        chat.wait_until_healthy()
-        run(program(), "subscriptions", "create", "search", env=env)
-        chat.create()
-        # Of two channels, one is led by each node.
-        run(program(), "channels", "Sample", "--create", "random", env=env)
-        context = ssl.create_default_context(cafile=ca)
-
-        def missing() -> set[str]:
-            page = urllib.request.urlopen(f"{url}/metrics", context=context).read().decode()
-            return named - set(re.findall(r"^\w+", page, re.MULTILINE))
-
-        # A node needs a moment to measure the round trip to its peer.
-        until("there is a round trip", lambda: "accord_peer_round_trip_seconds" not in missing())
-        until("a subscription is behind", lambda: "accord_subscription" not in str(missing()))
-        assert missing() == set()
+    assert named - set(re.findall(r"^\w+", scraped_metrics, re.MULTILINE)) == set()
 
 
 def test_promtool_accepts_the_rules() -> None:
