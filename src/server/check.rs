@@ -119,7 +119,7 @@ pub fn security_warnings(config: &Config, exposure: Exposure) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let with_reference = |warning| format!("{warning} (docs/security.md)");
+    let with_reference = |warning| format!("{warning} (docs/operate/security.md)");
     warnings.into_iter().map(with_reference).collect()
 }
 

@@ -60,7 +60,7 @@ fn explain_delay(disk: &EmptyDisk) {
         EmptyDisk::Unconfirmed(nodes) => tracing::warn!(
             "cluster.auto_rejoin waits for {}: a majority must have kept its data, and have no link to another \
              process of this node. If a majority of the disks is lost, see \"Recovering from quorum loss\" in \
-             docs/operating.md",
+             docs/operate/recovery.md",
             accord_raft::nodes_named(nodes)
         ),
         EmptyDisk::AlreadyRejoined => tracing::warn!(

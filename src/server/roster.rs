@@ -39,7 +39,7 @@ pub async fn report_differences(app: &App, config: &Config) {
         return;
     };
     for difference in differences(config, &roster) {
-        tracing::warn!("{difference} (docs/membership.md)");
+        tracing::warn!("{difference} (docs/operate/nodes.md)");
     }
 }
 

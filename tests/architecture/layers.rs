@@ -3,7 +3,7 @@
 use crate::TextFile;
 use crate::circles::imports;
 
-/// The sentence of `docs/architecture.md`.
+/// The sentence of `docs/internals/architecture.md`.
 pub const STATEMENT: &str =
     "A folder of `src/` or of `raft/cluster/src/` uses only the layers below it.";
 

@@ -1,4 +1,4 @@
-//! Checks the invariants of `docs/architecture.md` that can be read off the text of the tree.
+//! Checks the invariants of `docs/internals/architecture.md` that can be read off the text of the tree.
 //!
 //! The page states them as absences ("only X names Y"), because an absence is what erodes
 //! unnoticed: one convenient `use` in the wrong crate compiles. Each [`RULES`] entry carries the
@@ -22,7 +22,7 @@ use rust_text::{blank_out_prose, blank_out_test_modules, identifiers, is_test_fi
 
 /// One invariant.
 struct Rule {
-    /// The sentence of `docs/architecture.md`.
+    /// The sentence of `docs/internals/architecture.md`.
     statement: &'static str,
     /// Identifiers that must not appear in code.
     words: &'static [&'static str],
@@ -273,7 +273,7 @@ fn the_tree_keeps_its_invariants() {
     let found = violations(&tree);
     assert!(
         found.is_empty(),
-        "docs/architecture.md is contradicted:\n{}",
+        "docs/internals/architecture.md is contradicted:\n{}",
         found.join("\n")
     );
 }
@@ -312,8 +312,8 @@ fn no_folder_of_the_cluster_crate_is_in_a_cycle() {
 
 #[test]
 fn the_page_states_every_rule() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/architecture.md");
-    let text = fs::read_to_string(&page).expect("docs/architecture.md is part of the repository");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/architecture.md");
+    let text = fs::read_to_string(&page).expect("the page is part of the repository");
     for statement in RULES.iter().map(|rule| rule.statement).chain([
         CIRCLES,
         FOLDER_CIRCLES,
@@ -323,7 +323,7 @@ fn the_page_states_every_rule() {
     ]) {
         assert!(
             text.contains(statement),
-            "docs/architecture.md does not say: {statement}"
+            "docs/internals/architecture.md does not say: {statement}"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Behind the real nginx, configured as docs/operating.md says: a client of the event stream, and a page in a real
-//! browser.
+//! Behind the real nginx, configured as docs/operate/network.md says: a client of the event stream, and a page in
+//! a real browser.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -64,16 +64,19 @@ impl Proxy {
     }
 }
 
-/// What the manual shows, with this port and node in it.
+/// What the manual shows, with this port and node in it, and without TLS.
 fn configuration(port: u16, node: SocketAddr) -> String {
-    let manual = include_str!("../../../docs/operating.md");
+    let manual = include_str!("../../../docs/operate/network.md");
     let (_, shown) = manual.split_once("```nginx\n").unwrap();
     let (shown, _) = shown.split_once("```").unwrap();
     let servers =
         "server chat1.example:8081; server chat2.example:8081; server chat3.example:8081;";
-    assert!(shown.contains(servers) && shown.contains("listen 80;"));
+    let listen = "listen 443 ssl http2;";
+    assert!(shown.contains(servers) && shown.contains(listen));
     let shown = shown.replace(servers, &format!("server {node};"));
-    let shown = shown.replace("listen 80;", &format!("listen 127.0.0.1:{port}; root .;"));
+    let shown = shown.replace(listen, &format!("listen 127.0.0.1:{port}; root .;"));
+    let lines = shown.lines().filter(|line| !line.contains("ssl_"));
+    let shown = Vec::from_iter(lines).join("\n").replace("https:", "http:");
     format!(
         "daemon off;
          master_process off;

@@ -132,7 +132,7 @@ impl Instance {
                     instance.voters = NodeSet::of(1..=5);
                     instance.script = script::figure_8();
                 }
-                _ => panic!("`{setting}` is no setting of an instance: see docs/fault-tests.md"),
+                _ => panic!("`{setting}` is no setting of an instance: see jepsen-tests/README.md"),
             }
         }
         if instance.kinds.is_empty() {

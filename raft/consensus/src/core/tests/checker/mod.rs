@@ -1,5 +1,5 @@
 //! Runs real [`Core`](crate::core::Core)s through every schedule within some bounds, and checks Raft's
-//! invariants after every step (docs/fault-tests.md). Disks, links and full Raft are models; the fast path is not.
+//! invariants after every step (jepsen-tests/README.md). Disks, links and full Raft are models; the fast path is not.
 
 mod configuration;
 mod disk;
