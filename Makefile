@@ -23,7 +23,7 @@ export PROPTEST_RNG_SEED ?= 1
 # tests use stable Tokio. A separate target directory lets the simulation compile while those tests run.
 SIMULATED := RUSTFLAGS="$${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$$CARGO_TARGET_DIR/sim"
 SEEDS ?= 0..24
-# Options of `make jepsen` (docs/fault-tests.md). Without SEED, a random seed is chosen and printed.
+# Options of `make jepsen` (jepsen-tests/README.md). Without SEED, a random seed is chosen and printed.
 SEED ?=
 NEMESIS ?= all
 TIME ?= 60s

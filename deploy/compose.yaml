@@ -1,5 +1,5 @@
 # Three nodes on one machine, for development. Start them with `docker compose up`, and open http://127.0.0.1:8081.
-# docs/install.md explains the image.
+# docs/operate/containers.md explains the image.
 name: accord
 
 x-node: &node

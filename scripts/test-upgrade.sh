@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # test-upgrade.sh ACCORD_JEPSEN [OPTION...]: upgrades a cluster from an earlier commit, under load and
-# with that commit's client libraries (docs/fault-tests.md). Options go to `accord-jepsen upgrade`.
+# with that commit's client libraries (jepsen-tests/README.md). Options go to `accord-jepsen upgrade`.
 #
 #   ACCORD_OLD_COMMIT   the commit to upgrade from [84c9db9]
 #   ACCORD_OLD_BIN      its binary [built once by old-build.sh]

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these files, and creates the secrets that they name.
+# docs/operate/containers.md explains these files, and creates the secrets that they name.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 

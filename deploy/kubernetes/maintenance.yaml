@@ -1,4 +1,5 @@
-# Runs one command on the volume of a stopped pod (docs/kubernetes.md). kustomization.yaml does not include this file.
+# Runs one command on the volume of a stopped pod (docs/operate/containers.md).
+# kustomization.yaml does not include this file.
 # Set the image, the command, and the pod's number in hostname and claimName.
 apiVersion: v1
 kind: Pod

@@ -81,7 +81,7 @@ enum Command {
         old: PathBuf,
         #[command(flatten)]
         binary: Binary,
-        /// A shell command that runs a client library meanwhile (docs/fault-tests.md); may be repeated
+        /// A shell command that runs a client library meanwhile (jepsen-tests/README.md); may be repeated
         #[arg(long = "client")]
         clients: Vec<String>,
         /// Run the new program with fast_path = false

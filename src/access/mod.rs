@@ -1,4 +1,4 @@
-//! Authentication, authorization and rate limits (docs/security.md).
+//! Authentication, authorization and rate limits (docs/operate/security.md).
 //!
 //! ```text
 //! credential ──▶ token or API key ──▶ Caller ──▶ rights, rate limits ──▶ handler

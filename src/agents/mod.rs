@@ -14,7 +14,7 @@
 //! `reply = "stream"`, output is appended to a stored message, and there are no deltas.
 //!
 //! An external service may be called more than once for a job. The reply is posted to the channel only once,
-//! because claims and settlements are fenced by job id and attempt number (docs/agents.md).
+//! because claims and settlements are fenced by job id and attempt number (docs/internals/agent-jobs.md).
 //!
 //! Invariants:
 //! - No code in this module runs in a channel's own task.

@@ -1,4 +1,4 @@
-//! `/api/subscriptions` and `/api/servers/{server}/subscriptions` (docs/subscriptions.md).
+//! `/api/subscriptions` and `/api/servers/{server}/subscriptions` (docs/build/subscriptions.md).
 
 use std::sync::Arc;
 

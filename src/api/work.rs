@@ -1,4 +1,4 @@
-//! `…/agents/{name}/claim`, and the actions under `…/jobs/{job}/` (docs/workers.md).
+//! `…/agents/{name}/claim`, and the actions under `…/jobs/{job}/` (docs/build/workers.md).
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! The `[[endpoint]]` sections: the services to which subscriptions may push their events (docs/subscriptions.md).
+//! The `[[endpoint]]` sections: the services to which subscriptions may push their events
+//! (docs/build/subscriptions.md).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

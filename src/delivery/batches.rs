@@ -1,4 +1,4 @@
-//! The JSON encoding of a durable subscription's batches (docs/subscriptions.md).
+//! The JSON encoding of a durable subscription's batches (docs/build/subscriptions.md).
 
 use accord_raft::EventBatch;
 use accord_raft::Visibility;

@@ -1,4 +1,4 @@
-//! Defines durable subscriptions, and pulls and acknowledges their batches (docs/subscriptions.md).
+//! Defines durable subscriptions, and pulls and acknowledges their batches (docs/build/subscriptions.md).
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

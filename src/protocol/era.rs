@@ -1,5 +1,5 @@
 //! Checks the era of a request. A recovery can reuse a channel's sequence numbers, so a client sends the era
-//! that its numbers belong to. The request is rejected if the channel is in another era (docs/protocol.md).
+//! that its numbers belong to. The request is rejected if the channel is in another era (docs/reference/protocol.md).
 
 use accord_raft::Channel;
 use accord_raft::ChannelEra;

@@ -1,4 +1,4 @@
-//! Reloads token secrets, API keys and rate limits on SIGHUP (docs/security.md).
+//! Reloads token secrets, API keys and rate limits on SIGHUP (docs/operate/security.md).
 //!
 //! Invariant: a reload applies all of these settings, or none.
 

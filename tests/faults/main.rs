@@ -1,7 +1,7 @@
 //! The fault tests that every change has to pass: a few short episodes with fixed seeds.
 //!
 //! Each starts a cluster of its own, loads it, breaks it, heals it, and checks what clients saw
-//! (docs/fault-tests.md). An episode must not fail. One whose fault did not bite proves nothing about that fault, so
+//! (jepsen-tests/README.md). An episode must not fail. One whose fault did not bite proves nothing about that fault, so
 //! it is tried again under a few seeds before that counts as a failure. A fault that cannot be injected on this
 //! machine is reported as skipped, which is a failure in CI.
 //!

@@ -137,7 +137,7 @@ fn refused(
     }
 }
 
-/// The figures for docs/fault-tests.md.
+/// The figures for jepsen-tests/README.md.
 fn report(refusals: &[Refusal], bound: Duration) {
     for (name, is_write) in [("write", true), ("linearizable read", false)] {
         let of = || {

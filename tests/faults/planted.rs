@@ -1,4 +1,4 @@
-//! The fault tests can see: a planted bug (docs/architecture.md) fails an episode, and fails it by a
+//! The fault tests can see: a planted bug (docs/internals/architecture.md) fails an episode, and fails it by a
 //! property that says what is wrong. A checker that finds nothing here would prove nothing elsewhere.
 
 use std::path::PathBuf;

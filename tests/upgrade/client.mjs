@@ -1,4 +1,4 @@
-// Uses the JavaScript client at the path given as argument during an upgrade (docs/fault-tests.md).
+// Uses the JavaScript client at the path given as argument during an upgrade (jepsen-tests/README.md).
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { pathToFileURL } from "node:url";

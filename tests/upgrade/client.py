@@ -1,4 +1,4 @@
-"""Uses the installed Python client during an upgrade (docs/fault-tests.md)."""
+"""Uses the installed Python client during an upgrade (jepsen-tests/README.md)."""
 
 import asyncio
 import os

@@ -7,7 +7,7 @@
 //! `SECONDS.BODY`, SECONDS is the Unix time at which the attempt began, and BODY is the exact request body. A
 //! receiver recomputes the HMAC, compares it in constant time, and rejects a timestamp that is more than a
 //! few minutes off, which prevents later replays. Within that window, `Idempotency-Key` identifies duplicates
-//! (docs/agents.md).
+//! (docs/build/webhooks.md).
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! The errors of the client commands, and their exit codes (docs/command-line.md).
+//! The errors of the client commands, and their exit codes (docs/build/scripts.md).
 
 use std::io;
 use std::time::Duration;

@@ -60,7 +60,7 @@ export async function startProvider() {
   return control;
 }
 
-/** The `[auth]` section of docs/sign-in.md, for this provider. */
+/** The `[auth]` section of docs/build/sign-in.md, for this provider. */
 export function authSection({ issuer }, audience = "accord") {
   return `issuer = "${issuer}"
 jwks_url = "${issuer}/jwks"

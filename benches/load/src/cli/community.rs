@@ -38,7 +38,7 @@ pub struct Community {
     /// Posts per second of the fault tests' own clients
     #[arg(long, default_value_t = 30.0, value_parser = rate, requires = "faults")]
     checked_rate: f64,
-    /// The fault tests' own workloads, with commas between them [default: see docs/fault-tests.md]
+    /// The fault tests' own workloads, with commas between them [default: see jepsen-tests/README.md]
     #[arg(long, value_delimiter = ',', requires = "faults")]
     workload: Vec<Workload>,
     /// A neighbor's load, as a multiple of its share

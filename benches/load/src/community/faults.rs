@@ -1,4 +1,4 @@
-//! Runs the community and its visitors in an unattended episode of the fault tests (docs/fault-tests.md).
+//! Runs the community and its visitors in an unattended episode of the fault tests (jepsen-tests/README.md).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `accord-load community`: measures a cluster under the load of browser users (docs/benchmarks.md).
+//! `accord-load community`: measures a cluster under the load of browser users (benches/README.md).
 //!
 //! `steps` has the measurements. Each starts a `deployment`, `populate`s it with a `layout`, and commands a `group` of
 //! processes. Each process is a `crowd` of `browser`s, which run the `model` user. `habits` and `neighbor` decide what

@@ -1,5 +1,5 @@
 //! Measurements on links with a round trip and a bandwidth. They print the Markdown tables of
-//! docs/benchmarks.md, which also describes the method.
+//! docs/reference/benchmarks.md and docs/internals/performance.md, which also describe the method.
 
 pub mod distance;
 pub mod overload;

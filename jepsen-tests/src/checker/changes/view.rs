@@ -1,4 +1,4 @@
-//! The messages that a client holds: a page, plus the frames after it, applied as docs/protocol.md describes.
+//! The messages that a client holds: a page, plus the frames after it, applied as docs/reference/protocol.md describes.
 
 use std::collections::BTreeMap;
 

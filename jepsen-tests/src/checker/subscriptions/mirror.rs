@@ -1,4 +1,4 @@
-//! The copy that a subscription's workers keep, by the rules of docs/subscriptions.md.
+//! The copy that a subscription's workers keep, by the rules of docs/build/subscriptions.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 

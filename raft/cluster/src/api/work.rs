@@ -110,7 +110,7 @@ pub struct AgentText<'a> {
     pub data: Option<&'a str>,
 }
 
-/// A request by the holder of a lease. docs/workers.md describes each.
+/// A request by the holder of a lease. docs/build/workers.md describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobAction<'a> {
     Heartbeat {

@@ -1,4 +1,5 @@
-//! A client's copy of a channel, updated by the rules of docs/protocol.md. Tests compare it with a fresh read.
+//! A client's copy of a channel, updated by the rules of docs/reference/protocol.md. Tests compare it with a
+//! fresh read.
 
 use std::collections::BTreeMap;
 

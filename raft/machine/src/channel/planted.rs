@@ -1,4 +1,4 @@
-//! The switches of the planted bugs in a channel's state machine (docs/architecture.md).
+//! The switches of the planted bugs in a channel's state machine (docs/internals/architecture.md).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

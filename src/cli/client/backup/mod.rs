@@ -1,4 +1,4 @@
-//! `accord backup` and `accord restore`. docs/backup-format.md specifies the files.
+//! `accord backup` and `accord restore`. docs/internals/backup-format.md specifies the files.
 //!
 //! Invariants:
 //! - A backup exists once its manifest does. The manifest is written last, and never replaces another.

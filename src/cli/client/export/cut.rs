@@ -1,4 +1,4 @@
-//! Builds a copy of a channel from the frames of a replay, by the rules in docs/protocol.md.
+//! Builds a copy of a channel from the frames of a replay, by the rules in docs/reference/protocol.md.
 //!
 //! A message may change after it was read. Messages therefore wait in a temporary file until the replay ends, and
 //! only the changes made during the export stay in memory.

@@ -1,4 +1,4 @@
-//! `accord export`: writes a channel or a server as JSON Lines. docs/command-line.md specifies the lines.
+//! `accord export`: writes a channel or a server as JSON Lines. docs/internals/export-format.md specifies the lines.
 //!
 //! A backup is restored into a temporary node, which is then read like a cluster.
 //!

@@ -1,4 +1,4 @@
-//! The frames in which a backup is sent and stored. docs/backup-format.md specifies them. Pure.
+//! The frames in which a backup is sent and stored. docs/internals/backup-format.md specifies them. Pure.
 
 use accord_storage::Entry;
 use accord_storage::LogId;

@@ -143,7 +143,7 @@ mod tests {
         }
     }
 
-    /// docs/operating.md gives 100 bytes per channel. Ascending keys leave the nodes of a B-tree about half full.
+    /// docs/operate/sizing.md gives 100 bytes per channel. Ascending keys leave the nodes of a B-tree about half full.
     #[test]
     fn a_channel_takes_the_documented_memory() {
         assert!(2 * size_of::<(u64, Entry)>() <= 100);

@@ -1,4 +1,4 @@
-//! The copy of all channels that a subscription's workers share, by the rules of docs/subscriptions.md.
+//! The copy of all channels that a subscription's workers share, by the rules of docs/build/subscriptions.md.
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,7 @@ use crate::features::history::History;
 use crate::features::history::Span;
 use crate::features::history::UserList;
 
-/// The model of one user's relation to one channel (docs/members.md).
+/// The model of one user's relation to one channel (docs/build/members.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct State {
     rights: u8,

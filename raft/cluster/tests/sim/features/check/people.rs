@@ -67,7 +67,8 @@ fn requests(history: &History) -> Vec<Request<'_, Action>> {
 }
 
 impl Standing {
-    /// The model of a change (docs/members.md). In a server for members only, asking to return adds nothing to being a member.
+    /// The model of a change (docs/build/members.md). In a server for members only, asking to return adds
+    /// nothing to being a member.
     fn changed(mut self, action: PersonAction) -> Result<Standing, Refusal> {
         let [is_in_private, is_in_direct] = &mut self.is_in;
         match action {
