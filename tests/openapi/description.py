@@ -18,7 +18,7 @@ OPERATIONS = {
     for method, operation in item.items()
     if method != "parameters"
 }
-PROTOCOL = (ROOT / "docs/protocol.md").read_text("utf-8")
+PROTOCOL = (ROOT / "docs/reference/protocol.md").read_text("utf-8")
 CLOSE_CODES = {int(code) for code in re.findall(r"^\| (\d{4}) \|", PROTOCOL, re.MULTILINE)}
 
 

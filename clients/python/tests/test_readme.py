@@ -10,7 +10,8 @@ import pytest
 # The limit is per program, because these take as long as ten tests.
 @pytest.mark.timeout(0)
 def test_the_examples_run_as_printed(cluster):
-    readme = (Path(__file__).parent.parent / "README.md").read_text()
+    folder = Path(__file__).parent.parent
+    readme = (folder / "README.md").read_text() + (folder / "API.md").read_text()
     readme = re.sub(r"http://127.0.0.1:808(\d)", lambda url: cluster.urls[int(url[1]) - 1], readme)
     # A loaded machine can exceed an example's own short timeout.
     readme = re.sub(r"timeout=\d+\)", "timeout=None)", readme)

@@ -42,7 +42,7 @@ class Activity:
                 self._apply_delta(event)
 
     def _apply_delta(self, delta: AgentDelta) -> None:
-        """Follows the rules in docs/agents.md."""
+        """Follows the rules in docs/reference/protocol.md."""
         empty = Answer(delta.job, delta.agent, delta.attempt, ""), 0
         answer, units = self._answers.get(delta.job, empty)
         if delta.attempt < answer.attempt:
