@@ -66,7 +66,7 @@ impl Controller for ReportDifferences {
             return Ok(Next::Event);
         }
         for difference in differences {
-            tracing::warn!("{difference} (docs/membership.md)");
+            tracing::warn!("{difference} (docs/operate/nodes.md)");
         }
         Ok(Next::Never)
     }
