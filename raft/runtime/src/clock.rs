@@ -1,4 +1,4 @@
-//! The local clocks. Cluster time is derived from the clocks of all nodes (`raft/cluster/src/health/clocks/`).
+//! The local clocks. Cluster time is derived from the clocks of all nodes (`raft/groups/src/health/clocks/`).
 
 #[cfg(not(feature = "sim"))]
 use std::time::SystemTime;
