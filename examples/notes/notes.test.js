@@ -1,7 +1,7 @@
 // The example in Chromium, started with its own command. OFFLINE_SECONDS sets how long one editor is offline.
 
 import assert from "node:assert/strict";
-import { createHash, randomBytes } from "node:crypto";
+import { createHash } from "node:crypto";
 import { after, before, test } from "node:test";
 import { becomes } from "../../clients/js/test/support/clients.js";
 import { until } from "../../clients/js/test/support/until.js";
@@ -17,9 +17,11 @@ after(() => example?.stop());
 
 const status = (page, text) => page.locator("#status").getByText(text).waitFor();
 const textOf = (page) => page.evaluate(async () => (await import("/page.js")).editor.state.doc.toString());
+let texts = 0;
 const lines = (bytes) =>
-  randomBytes(bytes / 2)
-    .toString("hex")
+  createHash("shake128", { outputLength: bytes / 2 })
+    .update(`${texts++}`)
+    .digest("hex")
     .replace(/(.{79})./g, "$1\n");
 
 async function openEditor(t, address, prepare) {

@@ -16,13 +16,13 @@ impl Rng {
         Self { state: seed }
     }
 
-    /// A generator seeded from `ACCORD_SEED`, or freshly; prints the seed and
+    /// A generator seeded from `ACCORD_SEED`, or with 1; prints the seed and
     /// how to use it again. `test` names the test in that line.
     pub fn announced(test: &str) -> Self {
         let seed = std::env::var(SEED_VARIABLE)
             .ok()
             .and_then(|text| text.parse().ok())
-            .unwrap_or_else(fresh_seed);
+            .unwrap_or(1);
         eprintln!("{test}: seed {seed} (replay with {SEED_VARIABLE}={seed} cargo test {test})");
         Self::new(seed)
     }

@@ -225,9 +225,9 @@ mod tests {
     use super::super::tests::hub;
     use super::*;
     use crate::delivery::encode::Framing;
+    use crate::delivery::shared_stream::tests::pair;
     use crate::delivery::tests::push;
     use crate::delivery::websocket::FLUSH_BYTES_MAX;
-    use crate::net::shared::tests::pair;
     use accord_raft::Delivery as _;
     use accord_raft::GroupId;
     use bytes::Bytes;

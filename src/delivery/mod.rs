@@ -24,6 +24,7 @@ mod outlet;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 mod ring;
+mod shared_stream;
 pub mod signals;
 mod streams;
 mod subscription;

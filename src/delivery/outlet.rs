@@ -35,8 +35,8 @@ use super::cursors::Cursor;
 use super::cursors::Cursors;
 use super::encode::Framing;
 use super::lock;
-use crate::net::shared::SharedStream;
-use crate::net::shared::would_block;
+use crate::delivery::shared_stream::SharedStream;
+use crate::delivery::shared_stream::would_block;
 
 /// A write with events is a copy for one socket. The session sends more events or messages than this itself, because it
 /// charges a slow reader for their memory.
@@ -380,8 +380,8 @@ mod tests {
     use super::*;
     use crate::delivery::events::EphemeralEvent;
     use crate::delivery::events::EventReader;
-    use crate::net::shared::tests::Client;
-    use crate::net::shared::tests::pair;
+    use crate::delivery::shared_stream::tests::Client;
+    use crate::delivery::shared_stream::tests::pair;
     use std::sync::atomic::AtomicU64;
     use std::sync::atomic::Ordering;
     use tokio::io::AsyncReadExt as _;

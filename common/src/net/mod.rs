@@ -1,7 +1,6 @@
 //! TLS, client connections and outbound HTTP.
 
 pub mod outbound;
-pub mod shared;
 pub mod stall;
 pub mod tls;
 

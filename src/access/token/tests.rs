@@ -29,7 +29,7 @@ fn token(header: Value, claims: &Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> Stri
 
 fn mac(secret: &[u8]) -> impl Fn(&[u8]) -> Vec<u8> {
     |signed| {
-        ring::hmac::sign(&Algorithm::HS256.hmac_key(secret).unwrap(), signed)
+        ring::hmac::sign(&key::hmac_key(Algorithm::HS256, secret).unwrap(), signed)
             .as_ref()
             .to_vec()
     }

@@ -21,7 +21,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::ServerConnection;
 
-use super::tls::Stream;
+use crate::net::tls::Stream;
 
 /// A connection with one reader and any number of writers. The writers must agree on the order of their bytes.
 #[derive(Debug)]
