@@ -1,13 +1,13 @@
 # Builds Accord's image from source. Run this in the root of the repository:
 #
-#     docker build -f deploy/Dockerfile -t localhost/accord:0.1.0 .
+#     docker build -f deploy/Dockerfile -t localhost/accord:0.5.0 .
 #
 # `make dist` builds the same image without Docker. It reads the settings from the last stage of this file.
 
 FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN make install ARGS="--root /usr/local" \
+RUN make install ARGS="--profile dist --root /usr/local" \
     && strip /usr/local/bin/accord \
     && eval "$(make env)" \
     && python3 packaging/notices.py >/tmp/THIRD-PARTY-NOTICES.txt \

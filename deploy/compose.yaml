@@ -3,7 +3,7 @@
 name: accord
 
 x-node: &node
-  image: localhost/accord:0.1.0
+  image: localhost/accord:0.5.0
   pull_policy: never
   restart: unless-stopped
   read_only: true

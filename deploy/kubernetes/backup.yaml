@@ -40,7 +40,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           initContainers:
             - name: create
-              image: localhost/accord:0.1.0
+              image: localhost/accord:0.5.0
               args: [backup, create, /backups/accord]
               env:
                 - { name: ACCORD_URLS, value: "https://accord:8081" }
@@ -59,7 +59,7 @@ spec:
                 - { name: backups, mountPath: /backups }
           containers:
             - name: prune
-              image: localhost/accord:0.1.0
+              image: localhost/accord:0.5.0
               args: [backup, prune, /backups/accord, --keep, "48"]
               resources:
                 requests: { cpu: 100m, memory: 256Mi }

@@ -19,7 +19,7 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: accord
-      image: localhost/accord:0.1.0
+      image: localhost/accord:0.5.0
       args: [recover]
       # The command waits for your confirmation.
       stdin: true

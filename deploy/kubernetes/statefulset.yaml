@@ -39,7 +39,7 @@ spec:
                   app.kubernetes.io/name: accord
       containers:
         - name: accord
-          image: localhost/accord:0.1.0
+          image: localhost/accord:0.5.0
           args: [serve]
           env:
             # As a variable, this also applies to commands in `kubectl exec`.
