@@ -24,6 +24,9 @@ fi
 
 if [[ "${2:-}" != source && ! -x "$old/release/accord" ]]; then
     echo "old-build: building $name" >&2
+    # In earlier commits, the release profile is that of the packages.
+    profile=release
+    if grep -qF '[profile.dist]' "$old/source/Cargo.toml"; then profile=dist; fi
     # The old commit may need another RocksDB; its own scripts provide it.
     (
         cd "$old/source"
@@ -32,10 +35,10 @@ if [[ "${2:-}" != source && ! -x "$old/release/accord" ]]; then
         scripts/rocksdb.sh
         # shellcheck source=scripts/env.sh
         . scripts/env.sh
-        cargo build --release --locked --bin accord
+        cargo build --profile "$profile" --locked --bin accord
     ) >&2
     mkdir -p "$old/release"
-    mv "$old/target/release/accord" "$old/release/accord"
+    mv "$old/target/$profile/accord" "$old/release/accord"
     rm -rf "$old/target"
 fi
 echo "$old"

@@ -20,7 +20,7 @@ simulate() {
     if ! (
         cd "$1"
         RUSTFLAGS="${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$2" ACCORD_SIM_TRACE=1 \
-            cargo test --quiet -p accord-raft --features sim --test sim -- --nocapture "${filters[@]}"
+            cargo test --profile quick --quiet -p accord-raft --features sim --test sim -- --nocapture "${filters[@]}"
     ) >"$work/$3.log" 2>&1; then
         echo "same-lives: the simulation failed in $1:"
         tail -n 20 "$work/$3.log"
@@ -35,8 +35,8 @@ copy_dependencies() {
     local target="$CARGO_TARGET_DIR/sim-base"
     [[ ! -d "$target" ]] || return 0
     rm -rf "$target.new"
-    mkdir -p "$target.new/debug"
-    cp -a "$CARGO_TARGET_DIR"/sim/debug/{.fingerprint,build,deps} "$target.new/debug"
+    mkdir -p "$target.new/quick"
+    cp -a "$CARGO_TARGET_DIR"/sim/quick/{.fingerprint,build,deps} "$target.new/quick"
     mv "$target.new" "$target"
 }
 

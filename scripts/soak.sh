@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # soak.sh TIME [SEED]: runs the randomized tests with new seeds. `make soak` calls this script.
 #
-# Each of the six parts gets a sixth of TIME, and finishes the run that it has begun. Builds do not count. A failed
+# Each of the seven parts gets a seventh of TIME, and finishes the run that it has begun. Builds do not count. A failed
 # part stops no other, and the output ends with the commands that failed.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
 
-readonly PARTS=6 SIM_SEEDS_PER_RUN=16
+readonly PARTS=7 SIM_SEEDS_PER_RUN=8
 
 if [[ ! "${1:-}" =~ ^([1-9][0-9]*)([smh])$ || ! "${2:-1}" =~ ^(0|[1-9][0-9]{0,14})$ ]]; then
     echo "soak: TIME must be a duration such as 90s, 30m or 2h, and SEED a number" >&2
@@ -35,8 +35,11 @@ repeat() {
 }
 
 properties() {
-    attempt env PROPTEST_RNG_SEED=$((seed + $1)) scripts/test.sh rust \
-        -E 'not (binary(it) | binary(faults) | test(/^core::tests::checker::/))'
+    local seeds=(env {PROPTEST_RNG,ACCORD}_SEED=$((seed + $1)))
+    attempt "${seeds[@]}" ACCORD_TIER=first scripts/test.sh rust --profile first -E 'not (binary(it) | binary(faults))' &&
+        attempt "${seeds[@]}" ACCORD_TIER=rest scripts/test.sh rust \
+            -E 'not (binary(it) | binary(faults) | test(/^core::tests::checker::/))' \
+            -E 'binary(it) & test(/^(bad_requests|leader_loss|peer_port|read_your_writes|snapshots)::/)'
 }
 
 simulation() {
@@ -45,22 +48,24 @@ simulation() {
         every_promise subscribers_converge
 }
 
-attempt scripts/test.sh rust --no-run && repeat properties
-attempt scripts/test.sh sim --no-run && repeat simulation
+requests() {
+    local test=(env ACCORD_TIER=rest {ACCORD_SOAK_,}SEED=$((seed + $1)) scripts/test.sh)
+    attempt "${test[@]}" openapi -k schemathesis &&
+        attempt "${test[@]}" python tests/test_convergence.py &&
+        attempt "${test[@]}" js test/{convergence,pipeline}.test.js
+}
 
-skipped=""
-if cargo +nightly fuzz --version >/dev/null 2>&1; then
-    targets=(fuzz/fuzz_targets/*.rs)
-    attempt make fuzz TIME=$((share / ${#targets[@]} + 1))s
-else
-    skipped="the fuzzers: they need nightly Rust and cargo-fuzz"
-fi
+attempt scripts/cargo.sh dev build --tests && attempt scripts/cargo.sh quick build --tests && repeat properties
+repeat requests
+attempt scripts/cargo.sh sim build && repeat simulation
+
+targets=(fuzz/corpus/*)
+attempt make fuzz SEED="$seed" TIME=$((share / ${#targets[@]} + 1))s
 
 attempt make jepsen-campaign SEED="$seed" TIME="${share}s"
 attempt make jepsen-operator SEED="$seed" TIME="${share}s"
 attempt make jepsen-unattended SEED="$seed" TIME="${share}s"
 
-[[ -z "$skipped" ]] || printf '== skipped on this machine\n  %s\n' "$skipped"
 if ((${#failed[@]})); then
     echo "== failed; these commands repeat the failures"
     printf '  %s\n' "${failed[@]}"

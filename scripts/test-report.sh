@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# test-report.sh LOGS STATUS: prints the skipped and the failed tests of a run of test.sh. Fails unless STATUS is 0.
+# test-report.sh LOGS STATUS [TARGET]: prints the skipped and the failed tests of `make TARGET`. Fails unless STATUS is 0.
 set -euo pipefail
-logs="$1" status="$2"
+logs="$1" status="$2" target="${3:-test}"
 
 # CI keeps only its output, in which a failure can be far from the end.
 readonly LINES_MAX=80
@@ -40,14 +40,14 @@ echo "== failed; these commands repeat the failures"
 for suite in "${failed[@]}"; do
     mapfile -t tests < <(failed_tests "$logs/$suite.log")
     if [[ "$suite" == build ]]; then
-        echo "  make test"
+        echo "  make $target"
     elif ((${#tests[@]} == 0)); then
-        echo "  make test SUITE=$suite"
+        echo "  make $target SUITE=$suite"
     else
         for line in "${tests[@]}"; do
             case "$line" in
             "# "*) echo "    $line" ;;
-            *) echo "  make test SUITE=$suite ARGS='$line'" ;;
+            *) echo "  make $target SUITE=$suite ARGS='$line'" ;;
             esac
         done
     fi

@@ -2,6 +2,8 @@
 # Installs the tools that only tests need: Chromium and iproute2 as system packages, and cargo-nextest, nginx,
 # SeaweedFS, Docker Compose and promtool under $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached.
 # Tests that need a missing tool report that they are skipped.
+#
+# `test-tools.sh runner` installs only cargo-nextest, which needs no root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/env.sh
@@ -23,11 +25,6 @@ readonly SHELL_PACKAGE=chromium-headless-shell
 lacks_shell() { ! have "$SHELL_PACKAGE" && apt-cache show "$SHELL_PACKAGE" >/dev/null 2>&1; }
 # Only root runs the tests in network namespaces.
 lacks_ip() { [[ "$(id -u)" == 0 ]] && ! have ip; }
-
-packages=()
-if lacks_browser; then packages+=(chromium); fi
-if lacks_shell; then packages+=("$SHELL_PACKAGE"); fi
-if lacks_ip; then packages+=(iproute2); fi
 
 # from_conda NAME PROGRAM PACKAGE: installs a package's self-contained program as tools/NAME/bin/PROGRAM.
 from_conda() {
@@ -55,6 +52,13 @@ if ! "$nextest" --version >/dev/null 2>&1; then
     say "compiling cargo-nextest"
     env -u CARGO_TARGET_DIR cargo install --locked --force --root "$tools/cargo-nextest" cargo-nextest@0.9.132
 fi
+
+[[ "${1:-}" != runner ]] || exit 0
+
+packages=()
+if lacks_browser; then packages+=(chromium); fi
+if lacks_shell; then packages+=("$SHELL_PACKAGE"); fi
+if lacks_ip; then packages+=(iproute2); fi
 
 # SeaweedFS is the S3 server for the backup tests. Docker Compose reads deploy/compose.yaml.
 have weed || from_conda seaweedfs weed \

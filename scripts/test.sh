@@ -1,56 +1,59 @@
 #!/usr/bin/env bash
-# test.sh [SUITE [ARGUMENT...]]: runs all test suites, or one with these arguments. `make test` calls this script.
+# test.sh [SUITE [ARGUMENT...]]: runs the tier $ACCORD_TIER, which is `first` (`make test`) or `rest`. With a suite, it
+# runs that suite's tests of both tiers with these arguments, and the tier selects only the build.
 #
 # Independent suites run at the same time, and a failed suite stops no other. The output ends with the skipped tests,
-# the failed tests, and the command that repeats each failure. The logs stay in $CARGO_TARGET_DIR/test-logs.
-# The next run moves those of a failed run to test-logs-failed, and deletes the ones that were there.
+# the failed tests, and the command that repeats each failure. The logs stay in $CARGO_TARGET_DIR/test-logs or
+# test-all-logs. The next run adds -failed to the name of that folder if the run has failed.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
 
-readonly SUITES=(rust sim answers openapi python install tools js web assistant mirror examples)
-# The single build of all tests except the simulation. Another selection of packages or features would compile
-# everything again. Planted bugs are inactive unless ACCORD_PLANTED is set; `make check` covers the build without them.
-readonly BUILD=(--workspace --features accord/planted-bugs ${CI:+--locked})
+readonly SUITES=(rust sim tiers answers openapi python install tools js web assistant mirror examples)
+case "${ACCORD_TIER:=first}" in
+first) build=dev folder=debug target="test" ;;
+rest) build=quick folder=quick target=test-all ;;
+*) echo "test: ACCORD_TIER must be first or rest" >&2 && exit 2 ;;
+esac
+if (($#)); then unset ACCORD_TIER; else export ACCORD_TIER; fi
 
-logs="$CARGO_TARGET_DIR/test-logs"
-export ACCORD="$CARGO_TARGET_DIR/debug/accord" ACCORD_SKIPPED="$logs/skipped" ACCORD_TEST_LOGS="$logs"
+logs="$CARGO_TARGET_DIR/$target-logs"
+export ACCORD="$CARGO_TARGET_DIR/$folder/accord" ACCORD_SKIPPED="$logs/skipped" ACCORD_TEST_LOGS="$logs"
 # The Rust tests record sample responses here, and the suite `answers` validates them.
 answers="$CARGO_TARGET_DIR/answers"
-PATH="$ACCORD_CACHE/tools/cargo-nextest/bin:$PATH:$ACCORD_CACHE/tools/nginx/usr/sbin:$ACCORD_CACHE/tools/seaweedfs/bin"
+PATH="$PATH:$ACCORD_CACHE/tools/nginx/usr/sbin:$ACCORD_CACHE/tools/seaweedfs/bin"
 # Tests of real clusters mostly wait, so more of them run than there are cores.
 export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) + 2))}"
-export RUSTC_WORKSPACE_WRAPPER="$PWD/scripts/rustc-wrapper.sh"
-# Make's job limit must not apply to cargo.
-unset MAKEFLAGS
+# The logs hold the time of each test, for `make times`. The terminal does not show those lines.
+export PYTEST_ADDOPTS="--durations=0 --durations-min=0 ${PYTEST_ADDOPTS:-}"
+readonly HIDE_TIMES='/^ *PASS \[|^[0-9.]+s (setup|call|teardown) |= slowest durations =/d'
 
 has_python() { python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; }
 # import.meta.dirname requires Node.js 20.11.
-has_browser() {
-    command -v chromium >/dev/null &&
-        node -e 'const [a, b] = process.versions.node.split("."); process.exit(+(a * 100 + +b < 2011))' 2>/dev/null
+has_node() {
+    node -e 'const [a, b] = process.versions.node.split("."); process.exit(+(a * 100 + +b < 2011))' 2>/dev/null
 }
 
 # Prints the tools that a suite needs and this machine lacks.
 missing() {
     case "$1" in answers | openapi | python | install | tools | assistant | mirror) has_python || echo "Python 3.11 with venv" ;; esac
-    case "$1" in js | web | tools | assistant | examples) has_browser || echo "Chromium and Node.js 20.11" ;; esac
+    case "$1" in js | web | tools | assistant | examples)
+        has_node || echo "Node.js 20.11"
+        [[ "${ACCORD_TIER:-}" == first ]] || command -v chromium >/dev/null || echo Chromium
+        ;;
+    esac
 }
 
 # command_of SUITE ARGUMENT...: replaces this shell with the suite.
 command_of() {
     local run=(exec scripts/phase.sh "$1")
     case "$1" in
-    build) "${run[@]}" cargo test "${BUILD[@]}" --no-run ;;
-    rust) ACCORD_ANSWERS="$answers" "${run[@]}" cargo nextest run "${BUILD[@]}" "${@:2}" ;;
-    # A process runs one simulation at a time, and nextest gives each test its own. The build is that of `make sim`.
-    sim)
-        unset RUSTC_WORKSPACE_WRAPPER
-        RUSTFLAGS="${RUSTFLAGS:-} --cfg tokio_unstable" CARGO_TARGET_DIR="$CARGO_TARGET_DIR/sim" "${run[@]}" \
-            cargo nextest run --profile sim --test-threads "$(nproc)" ${CI:+--locked} \
-            --package accord-raft --features sim --test sim "${@:2}"
-        ;;
+    build) "${run[@]}" scripts/cargo.sh "$build" build --timings --bin accord "${@:2}" ;;
+    rust) ACCORD_ANSWERS="$answers" "${run[@]}" scripts/cargo.sh "$build" nextest run "${@:2}" ;;
+    # A process runs one simulation at a time, and nextest gives each test its own.
+    sim) "${run[@]}" scripts/cargo.sh sim nextest run --timings --profile sim --test-threads "$(nproc)" "${@:2}" ;;
+    tiers) "${run[@]}" scripts/test-tiers.sh ;;
     answers) ACCORD_ANSWERS="$answers" "${run[@]}" tests/openapi/check "${2:-test_answers.py}" "${@:3}" ;;
     openapi) "${run[@]}" tests/openapi/check --ignore test_answers.py "${@:2}" ;;
     python) "${run[@]}" clients/python/check "${@:2}" ;;
@@ -78,7 +81,7 @@ suite() {
     # A pipe would stay open if a test left a process behind.
     command_of "$@" >>"$logs/$name.log" 2>&1 &
     local pid=$!
-    tail --lines=+1 --follow --sleep-interval=0.3 --pid="$pid" "$logs/$name.log" | sed -u "$label"
+    tail --lines=+1 --follow --sleep-interval=0.3 --pid="$pid" "$logs/$name.log" | sed -uE "$HIDE_TIMES; $label"
     wait "$pid" || fail "$name"
 }
 
@@ -93,15 +96,27 @@ in_turn() {
     return "$status"
 }
 
-all_suites() {
+first_tier() {
+    local clients status=0
+    suite build --tests || return
+    in_turn python js &
+    clients=$!
+    suite rust --profile first || status=1
+    wait "$clients" || status=1
+    echo "== left to make test-all: the long cluster and fault tests, planted bugs, S3, the model checkers, the"
+    echo "   simulation, the browser, the examples, OpenAPI, the installation, and the lints of Python and JavaScript"
+    return "$status"
+}
+
+other_tier() {
     local pids pid status=0
     suite sim &
     pids=($!)
-    if suite build; then
-        in_turn rust answers &
-        pids+=($!)
+    if suite build --tests; then
         in_turn js web assistant mirror examples openapi python install tools &
         pids+=($!)
+        suite rust --profile first --ignore-default-filter -E 'not default()' || status=1
+        in_turn answers tiers || status=1
     else
         status=1
     fi
@@ -117,13 +132,14 @@ fi
 if [[ -s "$logs/failed" ]]; then rm -rf "$logs-failed" && mv "$logs" "$logs-failed" || exit; fi
 rm -rf "$logs" && mkdir -p "$logs" || exit
 # Samples of an earlier build must not be validated again.
-if (($# == 0)) || [[ "$*" == rust ]]; then rm -rf "$answers" || exit; fi
+if [[ "${ACCORD_TIER:-}" == first || "$*" == rust ]]; then rm -rf "$answers" || exit; fi
 # A shell's background jobs ignore Ctrl-C.
 trap 'trap - INT; kill -TERM 0' INT
-case "${1:-all}" in
-all) all_suites ;;
-rust | sim | answers) suite "$@" ;;
+case "${1:-$ACCORD_TIER}" in
+first) first_tier ;;
+rest) other_tier ;;
+rust | sim | tiers | answers) suite "$@" ;;
 *) suite build && suite "$@" ;;
 esac
 # The status decides, because a full disk or another run can leave the list of failures empty.
-exec scripts/test-report.sh "$logs" $?
+exec scripts/test-report.sh "$logs" $? "$target"

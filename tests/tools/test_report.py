@@ -61,9 +61,32 @@ def test_the_logs_of_the_last_failed_run_outlast_later_runs(tmp_path):
     (scripts / "phase.sh").write_text('#!/bin/bash\necho "${!#}"\n[[ "${!#}" == passes ]]\n')
 
     def run(word):
-        command = [scripts / "test.sh", "rust", word]
+        command = ["env", "ACCORD_TIER=first", scripts / "test.sh", "rust", word]
         return subprocess.run(command, capture_output=True).returncode
 
     for failure in ["first", "second"]:
         assert [run(word) for word in [failure, "passes", "passes"]] == [1, 0, 0]
         assert (tmp_path / "test-logs-failed/rust.log").read_text() == f"{failure}\n"
+
+
+def test_times_lists_crates_and_tests_with_the_slowest_first(tmp_path):
+    units = '[{"name": "a", "version": "1", "target": "", "duration": SECONDS}]'
+    page = f"<td>Profile:</td><td>dev</td>\nconst UNIT_DATA = {units};\n"
+    files = {
+        "cargo-timings/cargo-timing-1.html": page.replace("SECONDS", "7"),
+        # This build found the crate up to date.
+        "cargo-timings/cargo-timing-2.html": page.replace("SECONDS", "0"),
+        "test-all-logs/any.log": LOGS["sim"] + "✔ posts (250ms)\n2.50s call     a.py::test_b\n",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    listed = subprocess.check_output([SCRIPT.with_name("times.py"), tmp_path], text=True)
+    assert listed.splitlines() == [
+        "== build dev: 1 in 7 s",
+        "    7.00 s  a 1",
+        "== make test-all, suite any: 3 in 64 s",
+        "   61.30 s  accord-raft::sim clocks::jump",
+        "    2.50 s  a.py::test_b",
+        "    0.25 s  posts",
+    ]

@@ -35,8 +35,8 @@ use world::Naps;
 
 /// The variable that selects the seeds, as `from..to`.
 const SEEDS: &str = "ACCORD_SIM_SEEDS";
-/// The default seeds.
-const USUAL: Range<u64> = 0..24;
+/// The default seeds of the runs without moves. Those with moves take the shapes of the first dozen.
+const USUAL: Range<u64> = 12..24;
 /// The seeds that the test of determinism runs twice.
 const TWICE: Range<u64> = 0..4;
 
@@ -45,7 +45,7 @@ fn every_promise_holds_whatever_goes_wrong() {
     let mut failures = Vec::new();
     let (mut simulated_ms, mut real_ms) = (0, 0);
     let (mut naps, mut features) = (Naps::default(), Vec::new());
-    for seed in seeds() {
+    for seed in seeds(USUAL) {
         match run::run(seed) {
             Ok(outcome) => {
                 simulated_ms += outcome.simulated_ms;
@@ -63,7 +63,7 @@ fn every_promise_holds_whatever_goes_wrong() {
     eprintln!("{simulated_ms} ms simulated in {real_ms} ms");
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     Coverage::assert_complete(&features);
-    if seeds().any(|seed| run::shape(seed).dozes()) {
+    if seeds(USUAL).any(|seed| run::shape(seed).dozes()) {
         assert!(naps.sleeps > 0 && naps.wakes > 0, "nothing slept: {naps:?}");
     }
 }
@@ -80,9 +80,9 @@ fn the_same_seed_gives_the_same_life() {
     assert_eq!(traces.len() as u64, TWICE.end, "two seeds have one trace");
 }
 
-fn seeds() -> Range<u64> {
+fn seeds(usual: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var(SEEDS) else {
-        return USUAL;
+        return usual;
     };
     let parsed = text
         .split_once("..")

@@ -1,4 +1,0 @@
-//! See `accord::fuzzing::api_query`.
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| accord::fuzzing::api_query(bytes));
