@@ -28,18 +28,22 @@ struct Follower {
 }
 
 pub(super) async fn run(session: Session, index: usize) {
-    let Some(mut channels) = session.channels().await else {
-        return;
-    };
     let mut phase = session.context.phase.clone();
-    let mut follower = Follower {
-        session,
-        channel: channels.swap_remove(index),
-        cursor: Cursor::default(),
+    let mut created = session.context.workers.channels.subscribe();
+    let follow = async {
+        // A slow cluster may create the channels after the load has ended. They are checked all the same.
+        let channel = created.wait_for(|it| !it.is_empty()).await.ok()?[index].clone();
+        let cursor = Cursor::default();
+        let mut follower = Follower {
+            session,
+            channel,
+            cursor,
+        };
+        follower.follow().await
     };
     tokio::select! {
         () = run_done(&mut phase) => {}
-        _ = Box::pin(follower.follow()) => {}
+        _ = Box::pin(follow) => {}
     }
 }
 

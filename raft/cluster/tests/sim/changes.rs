@@ -63,9 +63,10 @@ const BOT: &str = "bot";
 
 #[test]
 fn subscribers_converge_whatever_goes_wrong() {
-    let (mut pages, mut deleted_users, mut used) = (0, 0, Vec::new());
-    // Two of these have nodes without a replica, and two lack the fast path.
-    for seed in crate::seeds(0..8) {
+    // A third of the seeds. By default, two of them have nodes without a replica, and two lack the fast path.
+    let (seeds, mut pages, mut used) = (crate::seeds(), 0, Vec::new());
+    let mut deleted_users = 0;
+    for seed in seeds.clone().take(seeds.count().div_ceil(3)) {
         let mut world = World::new(shape(seed));
         let result = storm(&mut world)
             .map(|during_faults| used.push(during_faults))
