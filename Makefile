@@ -23,7 +23,8 @@ ARGS ?=
 # Property tests generate the same cases in every run. Set another seed to try new ones.
 export PROPTEST_RNG_SEED ?= 1
 
-SEEDS ?= 0..12
+SEEDS ?=
+WITH_SEEDS := $(if $(SEEDS),ACCORD_SIM_SEEDS=$(SEEDS))
 # Options of `make jepsen` (jepsen-tests/README.md). Without SEED, a random seed is chosen and printed.
 SEED ?=
 NEMESIS ?= all
@@ -53,7 +54,7 @@ help: ## List the targets and variables
 	@echo "  N, JSON           number of channels, and the file to append the result to"
 	@echo "                    (bench-channels) [100000, bench-out/channels.jsonl]"
 	@echo "  TARGET, TIME      fuzz targets, and seconds per target (fuzz) [all, 60s]"
-	@echo "  SEEDS             range of simulation seeds, as from..to (sim, same-lives) [0..12]"
+	@echo "  SEEDS             range of simulation seeds, as from..to (sim) [as in make test-all], (same-lives) [0..12]"
 	@echo "  INSTANCE          bounds of the search (schedules) [as in make test-all]"
 	@echo "  BASE              commit to compare with (same-lives, bench-compare) [HEAD], (bench-community) [none]"
 	@echo "  PAIRS             pairs of runs (bench-compare, whose CASES default to a f g d) [10]"
@@ -140,7 +141,7 @@ soak: test-tools ## Try new seeds for TIME: property tests, simulation, fuzzers 
 
 .PHONY: sim
 sim: setup ## Simulate clusters under faults, one run for each seed in SEEDS
-	@ACCORD_SIM_SEEDS=$(SEEDS) $(CARGO_IN) sim test -- --nocapture $(ARGS)
+	@$(WITH_SEEDS) $(CARGO_IN) sim test -- --nocapture $(ARGS)
 
 INSTANCE ?=
 .PHONY: schedules
@@ -150,7 +151,7 @@ schedules: setup ## Model-check the fast path: make schedules INSTANCE='entries=
 BASE ?= HEAD
 .PHONY: same-lives
 same-lives: setup ## Check that a refactoring leaves the simulation's traces equal to those of BASE
-	@ACCORD_SIM_SEEDS=$(SEEDS) scripts/same-lives.sh $(BASE) $(ARGS)
+	@ACCORD_SIM_SEEDS=$(or $(SEEDS),0..12) scripts/same-lives.sh $(BASE) $(ARGS)
 
 # Both clippy runs share their dependencies: they select the whole workspace, and flags after `--` apply only to our
 # crates. The flags must be equal in both, or each run would invalidate the other's results.

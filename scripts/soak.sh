@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.." || exit
 # shellcheck source=scripts/env.sh
 . scripts/env.sh
 
-readonly PARTS=7 SIM_SEEDS_PER_RUN=8
+readonly PARTS=7 SIM_SEEDS_PER_RUN=16
 
 if [[ ! "${1:-}" =~ ^([1-9][0-9]*)([smh])$ || ! "${2:-1}" =~ ^(0|[1-9][0-9]{0,14})$ ]]; then
     echo "soak: TIME must be a duration such as 90s, 30m or 2h, and SEED a number" >&2

@@ -16,7 +16,12 @@ first) build=dev folder=debug target="test" ;;
 rest) build=quick folder=quick target=test-all ;;
 *) echo "test: ACCORD_TIER must be first or rest" >&2 && exit 2 ;;
 esac
-if (($#)); then unset ACCORD_TIER; else export ACCORD_TIER; fi
+export ACCORD_TIER
+named="${1:-}"
+# Without a browser, only the first tier of the JavaScript client can run.
+if [[ -n "$named" ]] && { [[ "$named $ACCORD_TIER" != "js first" ]] || command -v chromium >/dev/null; }; then
+    unset ACCORD_TIER
+fi
 
 logs="$CARGO_TARGET_DIR/$target-logs"
 export ACCORD="$CARGO_TARGET_DIR/$folder/accord" ACCORD_SKIPPED="$logs/skipped" ACCORD_TEST_LOGS="$logs"
@@ -67,13 +72,14 @@ command_of() {
     esac
 }
 
-# suite NAME ARGUMENT...: runs a suite, and records whether it has failed. In CI, a skipped suite fails.
+# suite NAME ARGUMENT...: runs a suite, and records whether it has failed. A skipped suite fails in CI, or if the
+# command line names it.
 suite() {
     local name="$1" lacks label='/^== /!s/^/'"$1"' | /'
     lacks="$(missing "$name" | paste -sd ,)"
     if [[ -n "$lacks" ]]; then
         echo "the suite $name: it needs $lacks" | tee "$logs/$name.log" >>"$ACCORD_SKIPPED"
-        [[ -z "${CI:-}" ]] || fail "$name"
+        [[ -z "${CI:-}$named" ]] || fail "$name"
         return
     fi
     [[ "$name" != rust && "$name" != build ]] || label=""
@@ -132,7 +138,7 @@ fi
 if [[ -s "$logs/failed" ]]; then rm -rf "$logs-failed" && mv "$logs" "$logs-failed" || exit; fi
 rm -rf "$logs" && mkdir -p "$logs" || exit
 # Samples of an earlier build must not be validated again.
-if [[ "${ACCORD_TIER:-}" == first || "$*" == rust ]]; then rm -rf "$answers" || exit; fi
+if [[ "$target $*" == "test " || "$*" == rust ]]; then rm -rf "$answers" || exit; fi
 # A shell's background jobs ignore Ctrl-C.
 trap 'trap - INT; kill -TERM 0' INT
 case "${1:-$ACCORD_TIER}" in

@@ -14,6 +14,7 @@ mod manifest;
 mod planted;
 mod rust_text;
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 
@@ -401,6 +402,7 @@ fn code_violations(file: &TextFile) -> Vec<String> {
     let code = blank_out_prose(&file.text)
         .replace("crate::openraft", "")
         .replace("mod openraft;", "");
+    let words: HashSet<&str> = identifiers(&code).map(|(_, word)| word).collect();
     let product = blank_out_test_modules(&code);
     let mut found = Vec::new();
     for rule in RULES.iter().filter(|rule| (rule.forbidden_in)(&file.path)) {
@@ -409,6 +411,11 @@ fn code_violations(file: &TextFile) -> Vec<String> {
             (false, false) => &product,
             (false, true) => continue,
         };
+        // Splitting every file for every rule takes too long without optimisation.
+        let is_named = |word: &&str| words.contains(word);
+        if !rule.words.iter().any(is_named) {
+            continue;
+        }
         for (line, word) in identifiers(text) {
             if rule.words.contains(&word) {
                 found.push(format!(

@@ -70,6 +70,18 @@ fn killed_and_paused_nodes() {
     survives(21, &[KillLeader, KillAll, Pause], NetworkKind::Plain, 20);
 }
 
+/// The episode of `make test`, which an unoptimised build can serve.
+#[test]
+fn killed_leaders_under_a_light_load() {
+    use Workload::{Append, Retries, Sockets};
+    let settings = Settings {
+        workloads: vec![Append, Sockets, Retries],
+        rate: 15.0,
+        ..Settings::new(25)
+    };
+    survives_as(&settings, &[FaultKind::KillLeader], NetworkKind::Plain, 15);
+}
+
 #[test]
 fn with_tls_and_tokens() {
     use FaultKind::{KillLeader, Pause};

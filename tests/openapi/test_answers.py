@@ -18,7 +18,7 @@ MESSAGE = {"type": "message", "id": ID, "timestamp": 1, "username": "ada", "mess
 def samples():
     folder = os.environ.get("ACCORD_ANSWERS")
     if not folder:
-        pytest.skip("ACCORD_ANSWERS is not set; `make test` sets it")
+        pytest.skip("ACCORD_ANSWERS is not set; `make test-all` sets it")
     files = sorted(Path(folder).glob("*.jsonl"))
     recorded = [json.loads(line) for file in files for line in file.read_bytes().splitlines()]
     return [sample for sample in recorded if not is_from_another_server(sample)]

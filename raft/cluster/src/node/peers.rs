@@ -53,7 +53,7 @@ use crate::witness::disk_fact;
 /// Lists every kind of request with its handler, by number.
 #[rustfmt::skip]
 pub(crate) fn handlers() -> Handlers<Services> {
-    Handlers::new()
+    Handlers::default()
         .deferred(serve::append::Append, serve::append::full_raft)
         .task(serve::votes::Vote, serve::votes::vote)
         .task(serve::votes::PreVote, serve::votes::pre_vote)

@@ -33,11 +33,13 @@ struct Handler<S> {
 
 type Serve<S> = dyn Fn(&Arc<S>, NodeId, Bytes, Reply) + Send + Sync;
 
-impl<S: 'static> Handlers<S> {
-    pub fn new() -> Self {
+impl<S> Default for Handlers<S> {
+    fn default() -> Self {
         Handlers((0..=u8::MAX).map(|_| None).collect())
     }
+}
 
+impl<S: 'static> Handlers<S> {
     /// Adds a handler that runs in a task of its own.
     pub fn task<R: Request, C: 'static, F>(
         self,
