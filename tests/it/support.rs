@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::time::Duration;
 
 use accord_jepsen::{
@@ -25,11 +26,15 @@ const SHARED_PREFIX: &str = "accord-shared-";
 /// The body is dropped while the panic of the deadline unwinds, so that its
 /// clusters know that they belong to a failed test and keep their logs.
 pub fn run(seconds: u64, body: impl Future<Output = ()>) {
+    run_boxed(seconds, Box::pin(body));
+}
+
+/// Not generic, so that the runtime is compiled once instead of once per test.
+fn run_boxed(seconds: u64, mut body: Pin<Box<dyn Future<Output = ()> + '_>>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    let mut body = Box::pin(body);
     runtime.block_on(async {
         let ended = tokio::time::timeout(Duration::from_secs(seconds), body.as_mut()).await;
         assert!(ended.is_ok(), "the test did not end within {seconds} s");
