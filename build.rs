@@ -27,7 +27,7 @@ fn main() -> io::Result<()> {
         version = format!("{version} ({commit})");
         // Each commit, checkout and merge adds a line to it. What is built for trying may name the one before: it
         // would be built anew for nothing else.
-        if std::env::var_os("PROFILE").is_some_and(|profile| profile == "release")
+        if std::env::var_os("OPT_LEVEL").is_some_and(|level| level == "3")
             && let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"])
         {
             println!("cargo::rerun-if-changed={log}");
