@@ -155,13 +155,13 @@ same-lives: setup ## Check that a refactoring leaves the simulation's traces equ
 
 # Both clippy runs share their dependencies: they select the whole workspace, and flags after `--` apply only to our
 # crates. The flags must be equal in both, or each run would invalidate the other's results.
-LINTED := --workspace --locked --features accord-load/scenarios,accord/criterion,accord/fuzzing,accord-machine/criterion
+LINTED := --workspace --locked --features accord-load/scenarios,accord/criterion,accord-machine/criterion
 CLIPPY := cargo clippy $(LINTED)
 CLIPPY_FLAGS := --deny warnings --cfg tokio_unstable
 .PHONY: check
 check: setup ## Check formatting, lints, documentation and dependencies; changes no files
 	@$(WITH_ENV) cargo fmt --all --check
-	@$(WITH_ENV) $(PHASE) clippy $(CLIPPY) --all-targets -- $(CLIPPY_FLAGS)
+	@$(WITH_ENV) $(PHASE) clippy $(CLIPPY) --features accord/fuzzing --all-targets -- $(CLIPPY_FLAGS)
 	@$(WITH_ENV) $(PHASE) "clippy of the simulation" $(CLIPPY) --features accord-raft/sim --test sim -- $(CLIPPY_FLAGS)
 	@$(WITH_ENV) RUSTDOCFLAGS="--deny warnings" $(PHASE) rustdoc \
 		cargo doc --workspace --features accord-load/scenarios --no-deps --document-private-items --locked
