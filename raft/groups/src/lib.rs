@@ -10,6 +10,9 @@
 //! A folder uses only those below it. A group does not depend on other groups, elections or hibernation; it reaches
 //! them only through the trait in `groups/group/host.rs`.
 
+// This crate is internal, and is documented with its private items.
+#![allow(rustdoc::private_intra_doc_links)]
+
 pub mod api;
 pub mod budget;
 pub mod context;
