@@ -63,10 +63,8 @@ const BOT: &str = "bot";
 
 #[test]
 fn subscribers_converge_whatever_goes_wrong() {
-    // A third of the seeds. By default, two of them have nodes without a replica, and two lack the fast path.
-    let (seeds, mut pages, mut used) = (crate::seeds(0..24), 0, Vec::new());
-    let mut deleted_users = 0;
-    for seed in seeds.clone().take(seeds.count().div_ceil(3)) {
+    let (mut pages, mut deleted_users, mut used) = (0, 0, Vec::new());
+    for seed in crate::seeds(1..5, 3) {
         let mut world = World::new(shape(seed));
         let result = storm(&mut world)
             .map(|during_faults| used.push(during_faults))

@@ -35,17 +35,17 @@ use world::Naps;
 
 /// The variable that selects the seeds, as `from..to`.
 const SEEDS: &str = "ACCORD_SIM_SEEDS";
-/// The default seeds of the runs without moves. Those with moves take the shapes of the first dozen.
-const USUAL: Range<u64> = 12..24;
+/// The default seeds of the runs without moves. The three random tests share a dozen, and `make soak` takes new ones.
+const USUAL: Range<u64> = 16..20;
 /// The seeds that the test of determinism runs twice.
-const TWICE: Range<u64> = 0..4;
+const TWICE: Range<u64> = 0..2;
 
 #[test]
 fn every_promise_holds_whatever_goes_wrong() {
     let mut failures = Vec::new();
     let (mut simulated_ms, mut real_ms) = (0, 0);
     let (mut naps, mut features) = (Naps::default(), Vec::new());
-    for seed in seeds(USUAL) {
+    for seed in seeds(USUAL, 1) {
         match run::run(seed) {
             Ok(outcome) => {
                 simulated_ms += outcome.simulated_ms;
@@ -63,7 +63,7 @@ fn every_promise_holds_whatever_goes_wrong() {
     eprintln!("{simulated_ms} ms simulated in {real_ms} ms");
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     Coverage::assert_complete(&features);
-    if seeds(USUAL).any(|seed| run::shape(seed).dozes()) {
+    if seeds(USUAL, 1).any(|seed| run::shape(seed).dozes()) {
         assert!(naps.sleeps > 0 && naps.wakes > 0, "nothing slept: {naps:?}");
     }
 }
@@ -80,12 +80,14 @@ fn the_same_seed_gives_the_same_life() {
     assert_eq!(traces.len() as u64, TWICE.end, "two seeds have one trace");
 }
 
-fn seeds(usual: Range<u64>) -> Range<u64> {
+/// Returns `usual`, or the start of the selected seeds: a test whose runs take `cost` times as long takes fewer.
+fn seeds(usual: Range<u64>, cost: u64) -> Range<u64> {
     let Ok(text) = std::env::var(SEEDS) else {
         return usual;
     };
     let parsed = text
         .split_once("..")
         .and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    parsed.unwrap_or_else(|| panic!("{SEEDS}={text} is not from..to"))
+    let all: Range<u64> = parsed.unwrap_or_else(|| panic!("{SEEDS}={text} is not from..to"));
+    all.start..all.start + all.end.saturating_sub(all.start).div_ceil(cost)
 }

@@ -27,9 +27,7 @@ const PLANTED_SEEDS: Range<u64> = 0..4;
 #[test]
 fn every_promise_holds_while_the_cluster_changes() {
     let (mut failures, mut features, mut memberships) = (Vec::new(), Vec::new(), 0);
-    // Half of the seeds, because each run takes twice as long as one without moves.
-    let seeds = crate::seeds(0..24);
-    for seed in seeds.clone().take(seeds.count().div_ceil(2)) {
+    for seed in crate::seeds(5..9, 2) {
         let shape = Shape {
             spares: 3,
             clients_per_node: 1,

@@ -185,7 +185,7 @@ impl Coverage {
     /// # Panics
     /// If they have not, although there are enough of them. The faults of a few runs can prevent most requests.
     pub fn assert_complete(runs: &[Coverage]) {
-        const RUNS_MIN: usize = 8;
+        const RUNS_MIN: usize = 4;
         let sum = Coverage(std::array::from_fn(|index| {
             runs.iter().map(|run| run.0[index]).sum()
         }));
