@@ -14,6 +14,18 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No node is reachable and can serve writes."
+      - alert: AccordDegraded
+        expr: max by (job, code) (accord_problems) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster has the problem {{ $labels.code }}. `accord status` gives the next step."
+      - alert: AccordVersionsDiffer
+        expr: count by (job) (count by (job, version) (accord_build_info)) > 1
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: "The nodes have run different versions for a day."
       - alert: AccordNotReady
         expr: accord_ready == 0
         for: 1m

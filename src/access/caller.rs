@@ -28,6 +28,8 @@ use crate::config::rights::Rights;
 
 /// The time that a request waits for its user's new display name to be stored.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(1);
+/// A token that is valid for longer than these 100 years is probably a mistake.
+const PLAUSIBLE_LIFETIME_MS: u64 = 100 * 365 * 86_400_000;
 
 /// The identity, address and rights of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,14 +110,23 @@ impl Caller {
         }
         // Check the address's rate limit first, because verifying a signature is expensive.
         self.count(access, act)?;
+        let now_ms = access.node.now_ms();
         let (claims, signer) = access
             .keyring
-            .verify(credential, &trusted.token_keys, auth, access.node.now_ms())
+            .verify(credential, &trusted.token_keys, auth, now_ms)
             .await?;
         if claims.user.is_long() && access.node.require_level(MEMBERS_LEVEL).await.is_err() {
             return Err(TokenError::Username.into());
         }
         trusted.reserved_names.check(claims.user.as_str())?;
+        if claims.until_ms.saturating_sub(now_ms) > PLAUSIBLE_LIFETIME_MS {
+            trusted.endless_token.call_once(|| {
+                tracing::warn!(
+                    "accepted a token that is valid for over 100 years: exp must be in seconds, not milliseconds. Set \
+                     auth.token_lifetime_max_ms to refuse such tokens"
+                );
+            });
+        }
         self.identity = Identity::User(claims.user.clone());
         self.key = signer.map(|index| trusted.token_key_ids[index]);
         self.display_name = claims

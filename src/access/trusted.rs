@@ -2,6 +2,7 @@
 //! whole.
 
 use std::num::NonZeroU32;
+use std::sync::Once;
 
 use sha2::Digest as _;
 use sha2::Sha256;
@@ -27,6 +28,8 @@ pub struct TrustedKeys {
     pub(super) token_key_ids: Vec<KeyId>,
     api_keys: Vec<ApiKey>,
     pub reserved_names: ReservedNames,
+    /// Limits the warning about an implausible lifetime to one per reload.
+    pub(super) endless_token: Once,
 }
 
 impl KeyId {
@@ -52,7 +55,16 @@ impl TrustedKeys {
             token_keys,
             api_keys: config.access.api_keys.clone(),
             reserved_names: ReservedNames::new(config),
+            endless_token: Once::new(),
         })
+    }
+
+    /// Returns the hashes of the token secrets, or else of the public keys.
+    pub fn token_key_hashes(&self, of_secrets: bool) -> Vec<String> {
+        let keys = self.token_keys.iter();
+        keys.filter(|key| key.is_secret() == of_secrets)
+            .map(|key| data_encoding::HEXLOWER.encode(&key.hash()))
+            .collect()
     }
 
     pub(super) fn find_api_key(&self, credential: &str) -> Option<&ApiKey> {

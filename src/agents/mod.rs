@@ -60,6 +60,7 @@ pub use retry::FailureKind;
 pub use runner::Agent;
 
 use crate::config::agents::AgentConfig;
+use crate::config::secret::Secret;
 use crate::config::secret::SecretError;
 use http::Client;
 
@@ -117,6 +118,12 @@ impl Agents {
                     .then(|| word.to_ascii_lowercase())
             }
         }
+    }
+
+    /// Returns each webhook's name and signing secret.
+    pub fn secrets(&self) -> impl Iterator<Item = (&str, &Secret)> {
+        let all = self.all.iter();
+        all.filter_map(|it| Some((it.config.name.as_str(), it.signing_secret()?)))
     }
 
     /// Returns the counters of a configured agent.

@@ -33,6 +33,7 @@ use super::state::{ProposedTransaction, SentState};
 use super::webhook::Webhook;
 use crate::config::agents::AgentConfig;
 use crate::config::agents::AgentKind;
+use crate::config::secret::Secret;
 use crate::config::secret::SecretError;
 
 /// The timeout of the built-in agent, which waits only for the channel itself.
@@ -110,6 +111,13 @@ impl Agent {
             counters: AgentCounters::default(),
             runner,
         })
+    }
+
+    pub(super) fn signing_secret(&self) -> Option<&Secret> {
+        match &self.runner {
+            Runner::Webhook(webhook) => Some(&webhook.secret),
+            Runner::Builtin | Runner::Worker | Runner::OpenAi(_) => None,
+        }
     }
 
     /// Opens a connection for the next attempt. Returns `None` for the built-in agent.

@@ -44,7 +44,8 @@ struct Overview<'a> {
     /// The feature level that all nodes support. It rises after an upgrade.
     feature_level: u32,
     /// The problems that need an operator's attention. Empty if the cluster is healthy.
-    problems: Vec<String>,
+    problems: Vec<&'a str>,
+    problem_details: Vec<ProblemView<'a>>,
     version: &'static str,
     timestamp: u64,
     replication: usize,
@@ -63,6 +64,14 @@ struct Overview<'a> {
     usage: Usage,
     /// The most recent leader changes that this node observed, oldest first.
     leader_changes: Vec<LeaderChangeView<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+struct ProblemView<'a> {
+    code: &'static str,
+    node: Option<u64>,
+    message: &'a str,
+    action: String,
 }
 
 /// The metrics that the page shows. It cannot use `/metrics`, which does not identify the responding node
@@ -99,6 +108,7 @@ struct NodeView<'a> {
     peer: &'a str,
     zone: Option<&'a str>,
     up: bool,
+    version: Option<&'a str>,
     state: &'static str,
     /// Whether the node votes in the directory.
     voter: bool,
@@ -165,6 +175,7 @@ pub async fn overview(
         peer: &member.record.peer,
         zone: member.record.zone.as_deref(),
         up: member.up,
+        version: member.version.as_deref(),
         state: match member.state {
             NodeState::Joining => "joining",
             NodeState::Active => "active",
@@ -199,7 +210,13 @@ pub async fn overview(
         }),
         leader: change.leader,
     });
-    let reload_problems = accord_raft::lock(&app.reloads).problems();
+    let problems = crate::ops::health::problems(&app, &status);
+    let details = problems.iter().map(|problem| ProblemView {
+        code: problem.code.name(),
+        node: problem.node,
+        message: &problem.message,
+        action: problem.action(),
+    });
     json_of(&Overview {
         cluster: &status.cluster,
         node: status.node,
@@ -214,14 +231,8 @@ pub async fn overview(
             applied,
         },
         feature_level: app.node.feature_level(),
-        problems: [
-            status.problems,
-            Vec::from_iter(app.access.keyring.problem()),
-            app.access.trusted().reserved_names.problems(),
-            reload_problems,
-            app.tls.problems(),
-        ]
-        .concat(),
+        problems: problems.iter().map(|it| it.message.as_str()).collect(),
+        problem_details: details.collect(),
         version: env!("ACCORD_VERSION"),
         timestamp: app.node.now_ms(),
         replication: status.replication,

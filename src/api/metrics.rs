@@ -9,6 +9,8 @@ use std::sync::Arc;
 use accord_os::process::Usage;
 use accord_raft::Metrics;
 use accord_raft::PoolUsage;
+use accord_raft::ProblemCode;
+use accord_raft::Status;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderValue;
@@ -36,7 +38,9 @@ pub async fn show(State(app): State<Arc<App>>) -> Response {
     write_process_metrics(&mut text, &usage);
     super::process_metrics::write(&mut text.0, &usage);
     write_store_metrics(&mut text, &app.node.metrics());
-    write_membership_metrics(&mut text, &app);
+    let status = app.node.status();
+    write_membership_metrics(&mut text, &status);
+    write_health_metrics(&mut text, &app, &status);
     text.gauge(
         "backup_last_timestamp_seconds",
         "Unix time at which the newest finished backup began, or 0 if there is none.",
@@ -48,8 +52,26 @@ pub async fn show(State(app): State<Arc<App>>) -> Response {
     response
 }
 
-fn write_membership_metrics(text: &mut Text, app: &App) {
-    let status = app.node.status();
+fn write_health_metrics(text: &mut Text, app: &App, status: &Status) {
+    text.head(
+        "build_info",
+        "Always 1. The label has this node's version.",
+        "gauge",
+    );
+    text.labelled("build_info", "version", env!("ACCORD_VERSION"), 1.0);
+    text.head(
+        "problems",
+        "Problems that this node reports in /api/cluster, by code.",
+        "gauge",
+    );
+    let problems = crate::ops::health::problems(app, status);
+    for code in ProblemCode::ALL {
+        let count = problems.iter().filter(|it| it.code == *code).count();
+        text.labelled("problems", "code", code.name(), count as f64);
+    }
+}
+
+fn write_membership_metrics(text: &mut Text, status: &Status) {
     text.gauge(
         "moves_pending",
         "Estimated number of channels whose replicas have yet to move.",

@@ -11,6 +11,7 @@ pub mod calls;
 pub mod change;
 pub mod create;
 pub mod drain;
+pub mod health;
 pub mod heartbeats;
 pub mod invites;
 pub mod jobs;

@@ -1,5 +1,7 @@
 //! The result of the latest reload of the configuration, for `/api/cluster` and `/metrics`.
 
+use accord_raft::ProblemCode;
+
 /// The default is the state of a node that has not reloaded.
 #[derive(Clone, Debug, Default)]
 pub struct Reloads {
@@ -14,17 +16,22 @@ pub struct Reloads {
 }
 
 impl Reloads {
-    pub fn problems(&self) -> Vec<String> {
-        let failure = self.failure.iter().map(|failure| {
-            format!("this node could not reload its configuration, and keeps the previous one: {failure}")
+    pub fn problems(&self) -> Vec<(ProblemCode, String)> {
+        let failure = self.failure.iter().map(|why| {
+            let message =
+                "this node could not reload its configuration, and keeps the previous one";
+            (ProblemCode::ReloadFailed, format!("{message}: {why}"))
         });
         let restart = (!self.restart_keys.is_empty()).then(|| {
             let keys = self.restart_keys.join(", ");
-            format!("this node needs a restart to apply its changed settings: {keys}")
+            let message =
+                format!("this node needs a restart to apply its changed settings: {keys}");
+            (ProblemCode::RestartNeeded, message)
         });
-        let obstacle = self.restart_obstacle.iter();
-        let obstacle =
-            obstacle.map(|why| format!("this node cannot restart to repair damaged files: {why}"));
+        let obstacle = self.restart_obstacle.iter().map(|why| {
+            let message = format!("this node cannot restart to repair damaged files: {why}");
+            (ProblemCode::RepairBlocked, message)
+        });
         failure.chain(restart).chain(obstacle).collect()
     }
 }

@@ -544,6 +544,10 @@ impl From<Refusal> for Problem {
                 Kind::INVALID_TOKEN,
                 "The token's user name is reserved for an API key or an agent (auth.reserve_names).",
             ),
+            Refusal::Token(error @ (TokenError::Milliseconds | TokenError::Lifetime)) => Problem {
+                token_error: Some(error),
+                ..Problem::new(Kind::INVALID_TOKEN, format!("Not valid: {error}."))
+            },
             Refusal::Token(error) => Problem {
                 token_error: Some(error),
                 ..Problem::new(

@@ -53,7 +53,9 @@ pub fn files(config: &Config, own: &NodeConfig, join: bool) -> Findings {
     peer.peer = api.peer.take();
     for port in [api, peer] {
         if let Some(tls) = found.record(Tls::load(&port, own)) {
-            found.warnings.extend(tls.problems());
+            found
+                .warnings
+                .extend(tls.problems().into_iter().map(|it| it.1));
         }
     }
     if let Some(file) = &config.access.audit_file {

@@ -20,6 +20,7 @@ mod guard;
 pub mod listen;
 mod memory;
 mod notify;
+mod profile;
 mod readiness;
 mod reload;
 mod roster;
@@ -251,6 +252,7 @@ pub async fn serve(
         phase: phase_seen,
         close_signals: CloseSignals::new(),
     });
+    profile::publish(&app, &config);
     let router = router::router(app.clone());
     let may_end = {
         let app = app.clone();

@@ -73,11 +73,13 @@ impl Controller for OnHangup {
         reloads.count += 1;
         reloads.failure = result.as_ref().err().cloned();
         if let Ok(reload) = result {
-            app.access.reload(reload.keys, reload.config.access.rates);
+            app.access
+                .reload(reload.keys, reload.config.access.rates.clone());
+            super::profile::publish(app, &reload.config);
             reloads.restart_keys = reload.restart_keys;
             tracing::info!("reloaded the token secrets, API keys and rate limits");
         }
-        for problem in reloads.problems() {
+        for (_, problem) in reloads.problems() {
             tracing::warn!("{problem}");
         }
         Ok(Next::Event)

@@ -86,3 +86,23 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: accord }
             exp_annotations: { summary: No node is reachable and can serve writes. }
+  # Two nodes report the same problem, during an upgrade that never ends.
+  - interval: 1m
+    input_series:
+      - { series: 'accord_problems{job="accord", instance="a", code="settings-differ"}', values: 1x10 }
+      - { series: 'accord_problems{job="accord", instance="b", code="settings-differ"}', values: 1x10 }
+      - { series: 'accord_problems{job="accord", instance="b", code="node-down"}', values: 0x10 }
+      - { series: 'accord_build_info{job="accord", instance="a", version="1"}', values: 1x1450 }
+      - { series: 'accord_build_info{job="accord", instance="b", version="2"}', values: 1x1450 }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: AccordDegraded
+        exp_alerts:
+          - exp_labels: { severity: warning, job: accord, code: settings-differ }
+            exp_annotations:
+              summary: "The cluster has the problem settings-differ. `accord status` gives the next step."
+      - eval_time: 1445m
+        alertname: AccordVersionsDiffer
+        exp_alerts:
+          - exp_labels: { severity: warning, job: accord }
+            exp_annotations: { summary: The nodes have run different versions for a day. }

@@ -35,6 +35,7 @@ import { History } from "./history.js";
  * @property {number} [scrubs_pending]
  * @property {number} [replicas_damaged]
  * @property {string[]} problems
+ * @property {{ action: string }[]} [problem_details]
  * @property {Record<"sockets" | "disk_bytes" | "free_bytes" | "messages_in" | "fsyncs" | "fsync_seconds", number>} usage
  * @property {LeaderChange[]} leader_changes
  */

@@ -123,8 +123,11 @@ function notices({ reports, session }, overview) {
   const source = [overview, ...reports].find(({ problems }) => problems.length > 0);
   return [
     source?.problems.map(
-      (problem) => html`
-      <p class="notice warn">${icon("alert")}<span class="grow">Node ${source.node} reports: ${problem}</span></p>`,
+      (problem, index) => html`
+      <p class="notice warn">
+        ${icon("alert")}
+        <span class="grow">Node ${source.node} reports: ${problem}. ${source.problem_details?.[index]?.action}</span>
+      </p>`,
     ),
     session.failover && html`<p class="notice good">${icon("swap")}This window: ${session.failover}</p>`,
   ];

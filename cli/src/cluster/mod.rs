@@ -5,6 +5,7 @@ mod change;
 mod goal;
 mod moves;
 mod pace;
+mod problems;
 mod resume;
 mod scrub;
 pub mod status;

@@ -13,6 +13,8 @@ pub struct View {
     pub groups: Groups,
     pub directory: Directory,
     pub problems: Vec<String>,
+    pub problem_details: Option<Vec<Problem>>,
+    pub version: Option<String>,
     pub feature_level: Option<u32>,
     pub replication: Option<u64>,
     pub moves_pending: Option<u64>,
@@ -21,12 +23,22 @@ pub struct View {
     pub scrubs: Option<Scrubs>,
 }
 
+/// An older node reports only the message.
+#[derive(Clone, Default, Deserialize, Serialize)]
+pub struct Problem {
+    pub code: Option<String>,
+    pub node: Option<u64>,
+    pub message: String,
+    pub action: Option<String>,
+}
+
 #[derive(Clone, Deserialize, Serialize)]
 pub struct Member {
     pub id: u64,
     pub api: Option<String>,
     pub zone: Option<String>,
     pub up: bool,
+    pub version: Option<String>,
     /// `joining`, `active`, `draining` or `leaving`.
     pub state: Option<String>,
     pub replicas: Option<u64>,

@@ -45,7 +45,8 @@ pub struct AccessConfig {
     pub audit_file: Option<PathBuf>,
 }
 
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+/// The `[auth]` section. Nodes compare the keys that it serializes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Auth {
     pub anonymous: Level,
@@ -65,10 +66,14 @@ pub struct Auth {
     pub audience_claim: String,
     pub jwks_url: Option<String>,
     /// The proxy for `jwks_url`.
+    #[serde(skip_serializing)]
     pub proxy: Option<String>,
+    #[serde(skip_serializing)]
     pub public_key_file: Option<PathBuf>,
+    #[serde(skip_serializing)]
     pub hmac_secret_file: Option<PathBuf>,
     /// A secret that verifies tokens during a rotation. `accord token` never signs with it.
+    #[serde(skip_serializing)]
     pub hmac_second_secret_file: Option<PathBuf>,
     pub algorithms: Vec<Algorithm>,
     pub username_claim: String,
@@ -77,6 +82,8 @@ pub struct Auth {
     pub rights_claim: String,
     pub required_claims: RequiredClaims,
     pub leeway_ms: u64,
+    /// Refuses a token that expires further ahead.
+    pub token_lifetime_max_ms: Option<u64>,
     pub cookie: Option<String>,
     pub allowed_origins: Option<Vec<String>>,
     pub allowed_hosts: Option<Vec<String>>,
@@ -97,7 +104,7 @@ pub enum Level {
 }
 
 /// The client addresses that `anonymous` applies to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
     Anywhere,
@@ -170,6 +177,7 @@ impl Default for Auth {
             rights_claim: "accord".to_owned(),
             required_claims: RequiredClaims::default(),
             leeway_ms: 10_000,
+            token_lifetime_max_ms: None,
             cookie: None,
             allowed_origins: None,
             allowed_hosts: None,
@@ -346,6 +354,10 @@ impl Auth {
 
     fn check(mut self) -> Result<Auth, ConfigError> {
         within("auth.leeway_ms", self.leeway_ms, 0..=300_000)?;
+        if self.token_lifetime_max_ms.is_some_and(|it| it < 60_000) {
+            let reason = "must be at least 60000, which is a minute. For no limit, remove the key";
+            return Err(invalid("auth.token_lifetime_max_ms", reason));
+        }
         if self.jwks_url.is_some() && self.audience.is_none() {
             let reason = "is needed with jwks_url: the provider also signs tokens for other applications. If its \
                           tokens have no aud, also set audience_claim, for example to \"client_id\" or \"azp\"";

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde::Serialize;
 use serde_json::Value;
 
 /// The accepted values of `issuer` or `audience`. Never empty.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "Value")]
 pub struct Accepted(Vec<String>);
 
 /// The key `required_claims`: the accepted values of each claim, by its name or dotted path. No list is empty.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>")]
 pub struct RequiredClaims(Vec<(String, Vec<Value>)>);
 

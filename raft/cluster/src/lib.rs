@@ -52,6 +52,7 @@ pub use budget::Reservation;
 pub use budget::memory_of;
 pub use controllers::backup;
 pub use controllers::erasure::ErasureStatus;
+pub use controllers::profiles::Profile;
 pub use controllers::recovery::plan::LostChannel;
 pub use controllers::retention::preview::RetentionPreview;
 pub use controllers::runner::{Controller, Next, changed};

@@ -16,6 +16,8 @@ use crate::parse::parse_id;
 
 /// A longer display name is truncated.
 const DISPLAY_NAME_CHARS_MAX: usize = 100;
+/// The results of reading milliseconds as seconds, for the years from 2001 to 2286.
+const MISREAD_MS: std::ops::Range<u64> = 10_u64.pow(15)..10_u64.pow(16);
 
 /// The claims of a verified token.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,13 +45,7 @@ pub fn validate(
     auth: &Auth,
     now_ms: u64,
 ) -> Result<Claims, TokenError> {
-    let until_ms = millis(claims.get("exp").ok_or(TokenError::MissingExpiry)?)?;
-    if now_ms >= until_ms.saturating_add(auth.leeway_ms) {
-        return Err(TokenError::Expired);
-    }
-    if claims.get("nbf").map_or(Ok(0), millis)? > now_ms.saturating_add(auth.leeway_ms) {
-        return Err(TokenError::NotYetValid);
-    }
+    let until_ms = validate_times(claims, auth, now_ms)?;
     let claim = |name: &str| find(claims, name).unwrap_or(&Value::Null);
     if let Some(issuers) = &auth.issuer
         && !issuers.contains(claim("iss"))
@@ -83,6 +79,32 @@ pub fn validate(
         until_ms,
         issued_ms: millis(claim("iat")).map_or(now_ms, |issued_ms| issued_ms.min(now_ms)),
     })
+}
+
+/// Returns the time at which the token expires.
+fn validate_times(
+    claims: &Map<String, Value>,
+    auth: &Auth,
+    now_ms: u64,
+) -> Result<u64, TokenError> {
+    let until_ms = millis(claims.get("exp").ok_or(TokenError::MissingExpiry)?)?;
+    if now_ms >= until_ms.saturating_add(auth.leeway_ms) {
+        return Err(TokenError::Expired);
+    }
+    let from_ms = claims.get("nbf").map_or(Ok(0), millis)?;
+    let lifetime_max_ms = auth.token_lifetime_max_ms.unwrap_or(u64::MAX);
+    for (time_ms, ahead_max_ms, error) in [
+        (from_ms, 0, TokenError::NotYetValid),
+        (until_ms, lifetime_max_ms, TokenError::Lifetime),
+    ] {
+        if time_ms.saturating_sub(now_ms) > ahead_max_ms.saturating_add(auth.leeway_ms) {
+            return Err(match MISREAD_MS.contains(&time_ms) {
+                true => TokenError::Milliseconds,
+                false => error,
+            });
+        }
+    }
+    Ok(until_ms)
 }
 
 /// Converts a JWT time, which is in seconds and may be fractional. The cast saturates.

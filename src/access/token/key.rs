@@ -54,6 +54,10 @@ impl Key {
         Key::from_material(Material::Secret(secret))
     }
 
+    pub fn is_secret(&self) -> bool {
+        matches!(self.material, Material::Secret(_))
+    }
+
     /// Parses the supported keys in a file of PEM public keys, PEM certificates or a JWKS.
     pub fn parse_key_file(bytes: &[u8]) -> Vec<Key> {
         let certified = CertificateDer::pem_slice_iter(bytes)
@@ -115,7 +119,15 @@ impl Key {
             |curve, point| UnparsedPublicKey::new(curve, point).verify(signed, signature);
         let verified = match (&self.material, algorithm) {
             (Material::Secret(secret), _) => {
-                hmac::verify(&hmac_key(algorithm, secret)?, signed, signature)
+                let is_signed_with = |secret: &[u8]| {
+                    Some(hmac::verify(&hmac_key(algorithm, secret)?, signed, signature).is_ok())
+                };
+                // A backend may pass the secret's file to its library, with the line break that an editor has added.
+                return Some(
+                    is_signed_with(secret)?
+                        || is_signed_with(&[secret, &b"\n"[..]].concat())?
+                        || is_signed_with(&[secret, &b"\r\n"[..]].concat())?,
+                );
             }
             (Material::P256(point), Algorithm::ES256) => {
                 on_curve(&signature::ECDSA_P256_SHA256_FIXED, point)

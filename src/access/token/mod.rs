@@ -29,7 +29,7 @@ use key::Key;
 /// may list, or grants for about 100 channels.
 pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 
-/// The reason for rejecting a token. It appears in the audit log, but is never sent to the client.
+/// The reason for rejecting a token. It appears in the audit log. The client learns only a few, of tokens with a valid signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("the token has more than {TOKEN_BYTES_MAX} bytes")]
@@ -56,6 +56,10 @@ pub enum TokenError {
     Expired,
     #[error("the token is not valid yet")]
     NotYetValid,
+    #[error("the token's times are in milliseconds, but exp, nbf and iat must be in seconds")]
+    Milliseconds,
+    #[error("the token's exp is further ahead than auth.token_lifetime_max_ms allows")]
+    Lifetime,
     #[error("the token's iss does not match auth.issuer")]
     Issuer,
     #[error("the token's aud, or its auth.audience_claim, does not include auth.audience")]

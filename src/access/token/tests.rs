@@ -137,6 +137,46 @@ fn claims_are_held_against_the_configuration() {
 }
 
 #[test]
+fn a_distant_time_is_refused_with_its_cause() {
+    const NOW_S: u64 = 1_800_000_000;
+    let auth = Auth {
+        token_lifetime_max_ms: Some(600_000),
+        ..auth(&[Algorithm::HS256])
+    };
+    for (nbf, exp, error) in [
+        (NOW_S, NOW_S + 610, None),
+        (NOW_S, NOW_S + 611, Some(TokenError::Lifetime)),
+        (NOW_S, u64::MAX, Some(TokenError::Lifetime)),
+        (NOW_S, NOW_S * 1_000, Some(TokenError::Milliseconds)),
+        (NOW_S * 1_000, NOW_S + 1, Some(TokenError::Milliseconds)),
+    ] {
+        let claims = json!({ "sub": "ada", "nbf": nbf, "exp": exp });
+        let result = claims::validate(claims.as_object().unwrap(), &auth, NOW_S * 1_000);
+        assert_eq!(result.err(), error, "{claims}");
+    }
+}
+
+#[test]
+fn a_signer_may_keep_the_line_break_of_the_secret_file() {
+    let (keys, auth) = (
+        [Key::from_secret(SECRET.to_vec())],
+        auth(&[Algorithm::HS256]),
+    );
+    for (end, is_valid) in [("\n", true), ("\r\n", true), ("x", false)] {
+        let secret = [SECRET, end.as_bytes()].concat();
+        let token = sign(
+            &json!({ "sub": "ada", "exp": 2_000 }),
+            Algorithm::HS256,
+            &secret,
+        );
+        assert_eq!(
+            verify(&token.unwrap(), &keys, &auth, NOW_MS).is_ok(),
+            is_valid
+        );
+    }
+}
+
+#[test]
 fn a_header_chooses_neither_algorithm_nor_key() {
     let claims = json!({ "sub": "ada", "exp": 2_000 });
     let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();

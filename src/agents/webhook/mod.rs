@@ -53,7 +53,7 @@ const WEBHOOK_SIGNATURE: HeaderName = HeaderName::from_static("webhook-signature
 /// A configured webhook and its signing secret.
 pub struct Webhook {
     config: WebhookConfig,
-    secret: Secret,
+    pub(super) secret: Secret,
 }
 
 /// The body of a JSON response.

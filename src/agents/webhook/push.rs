@@ -63,6 +63,11 @@ impl PushEndpoints {
             .map(PushEndpoints)
     }
 
+    /// Returns each endpoint's name and signing secret.
+    pub fn secrets(&self) -> impl Iterator<Item = (&str, &Secret)> {
+        self.0.iter().map(|(name, it)| (name.as_str(), &it.secret))
+    }
+
     /// Finds an endpoint that the subscriptions of a server, or with `None` those of the cluster, may use.
     pub fn find(&self, name: &str, server: Option<[u8; 16]>) -> Option<&Arc<PushEndpoint>> {
         self.0.get(name).filter(|it| it.config.allows(server))

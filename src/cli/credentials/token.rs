@@ -51,6 +51,12 @@ pub struct Options {
 pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
     let user = Username::parse_subject(options.user)?;
     let auth = prepare(&config_path(&options.file), &user)?;
+    if let Some(max_ms) = auth.token_lifetime_max_ms
+        && options.valid > Duration::from_millis(max_ms)
+    {
+        let max = humantime::format_duration(Duration::from_millis(max_ms));
+        return Err(format!("--valid must be at most {max} (auth.token_lifetime_max_ms)").into());
+    }
     let [server, channel] =
         [options.server, options.channel].map(|id| id.map_or("*".to_owned(), String::from));
     let grant = json!({ "server": server, "channel": channel, "allow": options.allow });
@@ -66,7 +72,8 @@ pub fn run(options: Options) -> Result<(), Box<dyn Error>> {
 fn config_path(file: &FoundConfig) -> PathBuf {
     let path = file.path();
     let lacks_secret = || Config::load_common(&path).is_ok_and(|config| !has_secret(&config));
-    match file.config.is_none() && Path::new(DEV_CONFIG).exists() && lacks_secret() {
+    let has_other = path != Path::new(DEV_CONFIG) && Path::new(DEV_CONFIG).exists();
+    match file.config.is_none() && has_other && lacks_secret() {
         true => {
             eprintln!(
                 "{} has no token secret, so this token is for {DEV_CONFIG}.",
@@ -101,7 +108,7 @@ fn prepare(path: &Path, user: &Username) -> Result<Auth, Box<dyn Error>> {
     if is_new {
         super::write(
             secret,
-            &(accord_cli::secrets::random_secret()? + "\n"),
+            &accord_cli::secrets::random_secret()?,
             super::PRIVATE,
         )?;
     }
@@ -131,6 +138,8 @@ pub fn sign(
 ) -> Result<String, Box<dyn Error>> {
     let secret = read_secret(auth.hmac_secret_file.as_ref().ok_or(NO_SECRET)?)?;
     let now = UnixTime::now().as_secs();
+    let max_ms = auth.token_lifetime_max_ms.unwrap_or(u64::MAX);
+    let valid = valid.min(Duration::from_millis(max_ms));
     let mut claims = json!({ "iat": now, "exp": now.saturating_add(valid.as_secs()) });
     // A node tries a claim's exact name first, so a dotted path needs no nesting.
     for (name, accepted) in auth.required_claims.iter() {

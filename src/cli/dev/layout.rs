@@ -214,6 +214,7 @@ fn new_text(options: &Options) -> Result<String, LayoutError> {
          anonymous_from = \"loopback\"\n\
          anonymous_manage = true\n\
          reserve_names = true\n\
+         token_lifetime_max_ms = 315576000000\n\
          allowed_origins = [\"loopback\"]\n\
          allowed_hosts = [\"loopback\"]\n",
     );

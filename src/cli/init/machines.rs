@@ -33,6 +33,8 @@ anonymous = "none"
 hmac_secret_file = "${ACCORD_CONFIG_DIR}/token.secret"
 # Refuses a token whose user is named like an API key or an agent.
 reserve_names = true
+# Refuses a token that expires over ten years ahead, as one with its times in milliseconds does.
+token_lifetime_max_ms = 315576000000
 # The other sites whose pages may use the nodes from a browser.
 # allowed_origins = ["https://chat.example.org"]
 
@@ -162,7 +164,7 @@ fn write_all(
     private.create(dir)?;
     let authority = cert::authority(dir)?;
     let ca = fs::read_to_string(dir.join("ca.pem"))?;
-    let secret = accord_cli::secrets::random_secret()? + "\n";
+    let secret = accord_cli::secrets::random_secret()?;
     for (host, node) in hosts.iter().zip(&config.nodes) {
         let folder = dir.join(host.folder());
         private.create(&folder)?;

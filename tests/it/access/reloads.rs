@@ -14,9 +14,13 @@ const FIRST: &str = "hmac_secret_file = '$ACCORD_CONFIG_DIR/secret'\n";
 impl Guarded {
     /// Starts a node that reads the file which the tests edit.
     async fn reloadable() -> Guarded {
+        Guarded::reloadable_nodes(1).await
+    }
+
+    async fn reloadable_nodes(nodes: u64) -> Guarded {
         let options = ClusterOptions {
             anonymous_manage: false,
-            ..options(1)
+            ..options(nodes)
         };
         Guarded::start_as(options, &format!("authenticated = 'write'\n{NO_RATES}")).await
     }
@@ -99,6 +103,45 @@ fn a_rotation_signs_out_only_those_who_keep_the_removed_secret() {
         fs::write(it.cluster.directory().join("new"), "m".repeat(32)).unwrap();
         it.reload("", "").await;
         assert_eq!(close_code(renewing).await, 4401);
+    });
+}
+
+#[test]
+fn the_peers_report_a_node_with_another_secret() {
+    run(120, async {
+        let it = Guarded::reloadable_nodes(3).await;
+        let token = it.token("ada --allow manage");
+        let urls = [1, 2, 3].map(|node| it.cluster.api_url(node)).join(",");
+        let status_becomes = async |code, text: &str| {
+            let seen = wait_until(text, SOON, || async {
+                let mut status = tokio::process::Command::new(it.cluster.binary());
+                status
+                    .args(["status", "--urls", &urls])
+                    .env("ACCORD_TOKEN", &token);
+                let output = status.output().await.unwrap();
+                let printed = String::from_utf8_lossy(&output.stdout);
+                let is_expected = output.status.code() == Some(code)
+                    && printed.matches(text).count() == 1
+                    && printed.matches(env!("CARGO_PKG_VERSION")).count() == 3;
+                is_expected.then_some(()).ok_or(format!("{output:?}"))
+            });
+            seen.await.unwrap();
+        };
+        fs::write(it.cluster.directory().join("other"), "o".repeat(32)).unwrap();
+        it.reload("/secret'", "/other'").await;
+        status_becomes(
+            6,
+            "(auth.hmac_secret_file): one value on node 1; another on nodes 2 and 3",
+        )
+        .await;
+        let counted = wait_until("the metric", SOON, || async {
+            let metrics = it.cluster.api(2).get("/metrics").await.unwrap().text();
+            let is_counted = metrics.contains("accord_problems{code=\"settings-differ\"} 1");
+            is_counted.then_some(()).ok_or(metrics)
+        });
+        counted.await.unwrap();
+        it.reload("/other'", "/secret'").await;
+        status_becomes(0, "healthy").await;
     });
 }
 

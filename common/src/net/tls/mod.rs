@@ -15,6 +15,7 @@ use std::sync::Mutex;
 
 use accord_raft::Encryption;
 use accord_raft::Node;
+use accord_raft::ProblemCode;
 use accord_raft::lock;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -109,7 +110,7 @@ impl Tls {
     }
 
     /// Returns a description of each TLS problem that needs an operator's attention.
-    pub fn problems(&self) -> Vec<String> {
+    pub fn problems(&self) -> Vec<(ProblemCode, String)> {
         let mut problems = Vec::new();
         for port in self.ports() {
             let name = port.name;
@@ -124,10 +125,14 @@ impl Tls {
                 ));
             }
         }
-        if self.peers.as_ref().is_some_and(|peers| peers.allows_plain) {
-            problems.push("tls.peer.allow_plain accepts peers without a certificate".to_owned());
-        }
-        problems
+        let certificates = problems
+            .into_iter()
+            .map(|it| (ProblemCode::Certificate, it));
+        let plain = self.peers.iter().filter(|it| it.allows_plain).map(|_| {
+            let message = "tls.peer.allow_plain accepts peers without a certificate";
+            (ProblemCode::PlainPeers, message.to_owned())
+        });
+        certificates.chain(plain).collect()
     }
 
     /// Reloads changed files on every beat. Returns only if no port uses TLS.

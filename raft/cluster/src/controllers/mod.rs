@@ -18,6 +18,7 @@ pub(crate) mod leadership;
 pub(crate) mod level;
 pub(crate) mod moves;
 pub(crate) mod one_way;
+pub(crate) mod profiles;
 pub(crate) mod recovery;
 pub(crate) mod removals;
 pub(crate) mod repairs;

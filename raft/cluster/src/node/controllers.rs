@@ -23,6 +23,7 @@ use crate::controllers::leadership;
 use crate::controllers::level;
 use crate::controllers::moves;
 use crate::controllers::one_way;
+use crate::controllers::profiles;
 use crate::controllers::removals;
 use crate::controllers::repairs;
 use crate::controllers::retention;
@@ -66,6 +67,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     runner.spawn(clocks::ClockPoller::new(ctx.clone(), transport, clock_stays_wrong.clone()));
     runner.spawn_when(directory_lag::CatchUpDirectory::start(groups.clone()));
     runner.spawn(one_way::OneWayLinks::new(ctx.clone()));
+    runner.spawn(profiles::SendProfile::new(services.profiles.clone(), transport.alive_changes()));
     runner.spawn(vitals::monitor::Monitor::new(groups.clone(), recovery.clone(), hibernation.clone()));
 
     // Damaged data.

@@ -14,7 +14,10 @@ use accord_transport::Reach;
 use uuid::Uuid;
 
 use super::Node;
+use super::NotReady;
+use crate::api::HealthProblem;
 use crate::api::NodeState;
+use crate::api::ProblemCode;
 use crate::api::format;
 use crate::context::Context;
 use crate::controllers::moves::dead;
@@ -38,106 +41,127 @@ impl Node {
 }
 
 /// Lists all problems, most urgent first. `not_ready` is the reason why this node cannot serve, if any.
-pub(super) fn problems(services: &Services, not_ready: Option<&str>) -> Vec<String> {
-    let ctx = &services.ctx;
-    let mut problems: Vec<String> = not_ready.map(str::to_owned).into_iter().collect();
+pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec<HealthProblem> {
+    let (ctx, own) = (&services.ctx, services.ctx.node());
+    let mut problems =
+        Vec::from_iter(not_ready.map(|why| code_of(why).of_node(own, why.to_string())));
     let channels = channels_by_node(services);
-    let held_by = |node| {
-        channels
-            .iter()
-            .find(|(id, _)| *id == node)
-            .map_or(0, |(_, count)| *count)
-    };
+    let held_by = |node| channels.iter().find(|it| it.0 == node).map_or(0, |it| it.1);
     let peers = ctx.peers();
-    let short: Vec<NodeId> = peers
-        .iter()
-        .filter(|peer| !peer.is_available())
-        .map(Peer::node)
-        .collect();
-    problems.extend(without_majority(
-        &short,
-        ctx.replication(),
-        ctx.nodes().len(),
-    ));
-    for peer in &peers {
-        let is_calling = ctx
-            .transport()
-            .is_some_and(|links| links.has_incoming_link(peer.node()));
-        let state = match peer.away_since_ms() {
-            Some(since_ms) => PeerHealth::Away {
-                since_ms,
-                is_calling,
-                why: peer.last_error(),
-            },
-            None if peer.recovers() => PeerHealth::Recovers,
-            None => continue,
-        };
-        problems.push(missing(peer.node(), state, held_by(peer.node())));
-    }
-    if not_ready.is_none() {
-        problems.extend(unreached(ctx, &peers));
-    }
-    let is_low_on_space = |node: &NodeId| disk_space::is_low_on_space(ctx, *node);
-    for node in ctx.nodes().into_iter().filter(is_low_on_space) {
-        problems.push(match disk_space::is_full(ctx, node) {
-            true => format!(
-                "the disk of node {node} is full: {} one replica less",
-                format::channels_have(held_by(node))
-            ),
-            false => format!(
-                "the disk of node {node} is nearly full: other nodes take over its leadership"
-            ),
-        });
-    }
-    if services.recovery.is_stuck() {
-        problems.push(format!(
-            "channels on node {} have lost the majority of their replicas: stop it and run `accord recover --channels`",
-            ctx.node()
-        ));
-    }
-    problems.extend(services.scrub.problems());
-    problems.extend(slow_nodes(ctx));
-    problems.extend(saturated_links(ctx));
+    let short = Vec::from_iter(peers.iter().filter(|it| !it.is_available()).map(Peer::node));
+    let minority = without_majority(&short, ctx.replication(), ctx.nodes().len());
+    problems.extend(minority.map(|it| ProblemCode::NoMajority.of_cluster(it)));
     problems.extend(
         peers
             .iter()
-            .map(Peer::node)
-            .chain([ctx.node()])
-            .filter_map(|node| catching_up(services, node, held_by(node))),
+            .filter_map(|peer| missing_peer(ctx, peer, held_by(peer.node()))),
     );
-    let clocks = ctx.clocks.skews().into_iter();
-    problems.extend(clocks.filter_map(|(node, ahead_s)| clock_off(node, ahead_s)));
-    problems.extend(replication_mismatch(services));
+    if not_ready.is_none() {
+        problems
+            .extend(unreached(ctx, &peers).map(|it| ProblemCode::NodeUnreached.of_node(own, it)));
+    }
+    let nodes = ctx.nodes().into_iter();
+    problems.extend(nodes.filter_map(|node| low_disk(ctx, node, held_by(node))));
+    if services.recovery.is_stuck() {
+        let message = format!(
+            "channels on node {own} have lost the majority of their replicas: stop it and run `accord recover --channels`"
+        );
+        problems.push(ProblemCode::ChannelsLost.of_node(own, message));
+    }
+    problems.extend(services.scrub.problems());
+    problems.extend(services.profiles.problems());
+    problems.extend(slow_nodes(ctx));
+    problems.extend(saturated_links(ctx));
+    let nodes = peers.iter().map(Peer::node).chain([own]);
+    problems.extend(nodes.filter_map(|node| catching_up(services, node, held_by(node))));
+    for (node, ahead_s) in ctx.clocks.skews() {
+        problems.extend(clock_off(node, ahead_s).map(|it| ProblemCode::ClockOff.of_node(node, it)));
+    }
+    let mismatch = replication_mismatch(services);
+    problems.extend(mismatch.map(|it| ProblemCode::ReplicationMismatch.of_cluster(it)));
     let replacements = services.moves.board.replacements(ctx, &ctx.roster.view());
     problems.extend(absent_newcomers(ctx, |node| {
         !replacements.contains_key(node)
     }));
-    problems.extend(
-        replacements
-            .iter()
-            .map(|(node, it)| dead::describe(ctx, *node, it)),
-    );
-    problems.extend(services.moves.board.problems());
+    for (node, replacement) in &replacements {
+        problems.push(dead::describe(ctx, *node, replacement));
+    }
+    let stuck = services.moves.board.problems().into_iter();
+    problems.extend(stuck.map(|it| ProblemCode::MovesStuck.of_cluster(it)));
     if Backups::of(&ctx.directory_rows()).is_ok_and(|backups| backups.is_paused) {
         let paused = "the cluster was restored: jobs, schedules, pushes and retention are paused until `accord cluster resume`";
-        problems.push(paused.to_owned());
+        problems.push(ProblemCode::RestorePaused.of_cluster(paused.to_owned()));
     }
     problems
+}
+
+fn code_of(why: &NotReady) -> ProblemCode {
+    match why {
+        NotReady::Emptied(_) => ProblemCode::NodeEmptied,
+        NotReady::Draining => ProblemCode::NodeDraining,
+        NotReady::Alone(_) | NotReady::NoMajority { .. } => ProblemCode::NoMajority,
+        NotReady::Unreached(_) => ProblemCode::NodeUnreached,
+        NotReady::Behind => ProblemCode::NodeCatchingUp,
+        NotReady::Recovering { .. } => ProblemCode::NodeRecovering,
+        NotReady::Repairing => ProblemCode::Repairing,
+        NotReady::Stopping
+        | NotReady::Joining(_)
+        | NotReady::Leaving
+        | NotReady::Restored(_)
+        | NotReady::NoLeader
+        | NotReady::LeaderDown(_)
+        | NotReady::NoNodes => ProblemCode::NotReady,
+    }
+}
+
+fn missing_peer(ctx: &Context, peer: &Peer, held: u64) -> Option<HealthProblem> {
+    let node = peer.node();
+    let Some(since_ms) = peer.away_since_ms() else {
+        let message = peer
+            .recovers()
+            .then(|| missing(node, PeerHealth::Recovers, held));
+        return Some(ProblemCode::NodeRecovering.of_node(node, message?));
+    };
+    let is_calling = ctx.transport().is_some_and(|it| it.has_incoming_link(node));
+    let code = match is_calling {
+        true => ProblemCode::NodeUnreached,
+        false => ProblemCode::NodeDown,
+    };
+    let state = PeerHealth::Away {
+        since_ms,
+        is_calling,
+        why: peer.last_error(),
+    };
+    Some(code.of_node(node, missing(node, state, held)))
+}
+
+fn low_disk(ctx: &Context, node: NodeId, held: u64) -> Option<HealthProblem> {
+    if disk_space::is_full(ctx, node) {
+        let channels = format::channels_have(held);
+        let message = format!("the disk of node {node} is full: {channels} one replica less");
+        return Some(ProblemCode::DiskFull.of_node(node, message));
+    }
+    disk_space::is_low_on_space(ctx, node).then(|| {
+        let message =
+            format!("the disk of node {node} is nearly full: other nodes take over its leadership");
+        ProblemCode::DiskLow.of_node(node, message)
+    })
 }
 
 /// Reports the nodes that were added and have not connected.
 fn absent_newcomers(
     ctx: &Context,
     is_new: impl Fn(&NodeId) -> bool,
-) -> impl Iterator<Item = String> {
+) -> impl Iterator<Item = HealthProblem> {
     let joining = ctx.roster.view().nodes(|state| state == NodeState::Joining);
     joining.into_iter().filter(is_new).filter_map(|node| {
         let peer = ctx.peer(node).filter(|peer| !peer.is_up())?;
         let why = peer.last_error().map(|why| format!(" ({why})")).unwrap_or_default();
-        Some(format!(
+        let message = format!(
             "node {node} was added and has not connected: start it with --join, or undo that with `accord cluster \
              remove {node}`{why}"
-        ))
+        );
+        Some(ProblemCode::NodeNotJoined.of_node(node, message))
     })
 }
 
@@ -196,35 +220,35 @@ fn replicas_behind(ctx: &Context, node: NodeId) -> u64 {
     unrecovered.max(leaders.filter_map(by_leader).sum())
 }
 
-fn catching_up(services: &Services, node: NodeId, held: u64) -> Option<String> {
+fn catching_up(services: &Services, node: NodeId, held: u64) -> Option<HealthProblem> {
     let behind = replicas_behind(&services.ctx, node).min(held);
     (behind > 0 && !is_unavailable(services, node)).then(|| {
         let channels = format::channels_have(behind);
-        format!("node {node} is catching up: {channels} an incomplete replica there")
+        let message = format!("node {node} is catching up: {channels} an incomplete replica there");
+        ProblemCode::NodeCatchingUp.of_node(node, message)
     })
 }
 
-fn slow_nodes(ctx: &Context) -> impl Iterator<Item = String> {
+fn slow_nodes(ctx: &Context) -> impl Iterator<Item = HealthProblem> {
     let nodes = ctx.nodes().into_iter().filter(|node| ctx.is_up(*node));
     nodes.filter_map(|node| {
-        Some(format!(
-            "node {node} is slow: {}",
-            ctx.vitals.slowness(node)?
-        ))
+        let message = format!("node {node} is slow: {}", ctx.vitals.slowness(node)?);
+        Some(ProblemCode::NodeSlow.of_node(node, message))
     })
 }
 
-fn saturated_links(ctx: &Context) -> Vec<String> {
+fn saturated_links(ctx: &Context) -> Vec<HealthProblem> {
     let mut problems = Vec::new();
     for from in ctx.nodes().into_iter().filter(|node| ctx.is_up(*node)) {
         let report = ctx.vitals.of(from).unwrap_or_default();
         for link in report.links.iter().filter(|link| link.is_saturated) {
             let (to, kbit) = (link.node, link.rate / 125);
-            problems.push(format!(
+            let message = format!(
                 "the link from node {from} to node {to} is saturated at {}.{} Mbit/s",
                 kbit / 1_000,
                 kbit % 1_000 / 100
-            ));
+            );
+            problems.push(ProblemCode::LinkSaturated.of_node(from, message));
         }
     }
     problems

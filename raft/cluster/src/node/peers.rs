@@ -25,6 +25,7 @@ use crate::controllers::deletion::confirm;
 use crate::controllers::erasure;
 use crate::controllers::hibernation;
 use crate::controllers::moves;
+use crate::controllers::profiles;
 use crate::controllers::recovery::news;
 use crate::controllers::repairs;
 use crate::controllers::retention::preview;
@@ -117,6 +118,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(user_data::ScanForUser, user_data::serve)
         .task(agenda::removed::CancelRemoved, agenda::removed::serve)
         .task(sources::Survey, sources::serve)
+        .inline(profiles::ExchangeProfiles, profiles::Profiles::serve)
 }
 
 /// The service that the transport calls for requests and link events.

@@ -11,6 +11,7 @@ use crate::controllers::backup::holder::Holder;
 use crate::controllers::erasure::Erasure;
 use crate::controllers::hibernation::Hibernation;
 use crate::controllers::moves::Moves;
+use crate::controllers::profiles::Profiles;
 use crate::controllers::runner::Runner;
 use crate::controllers::scrub::Scrub;
 use crate::controllers::usage::Usage;
@@ -35,6 +36,7 @@ pub(crate) struct Services {
     pub(crate) moves: Arc<Moves>,
     pub(crate) backup: Arc<Holder>,
     pub(crate) usage: Arc<Usage>,
+    pub(crate) profiles: Arc<Profiles>,
     pub(crate) choices: Arc<Choices>,
     pub(crate) old_stores: Arc<OldStores>,
 }
@@ -57,6 +59,7 @@ impl Services {
             moves: Moves::new(&groups),
             backup: Holder::new(&groups, &recovery),
             usage: Usage::new(&groups),
+            profiles: Profiles::new(&ctx),
             choices: Arc::new(Choices::new(&witness)),
             old_stores: OldStores::new(&witness, &recovery),
             ctx,
@@ -78,7 +81,7 @@ macro_rules! provide {
     )*};
 }
 
-provide!(ctx: Context, witness: Witness, groups: Groups, hibernation: Hibernation, erasure: Erasure);
+provide!(ctx: Context, witness: Witness, groups: Groups, hibernation: Hibernation, erasure: Erasure, profiles: Profiles);
 provide!(moves: Moves, backup: Holder, choices: Choices, old_stores: OldStores, usage: Usage, scrub: Scrub);
 
 impl Provides<Services> for Services {

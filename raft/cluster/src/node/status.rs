@@ -26,6 +26,7 @@ use crate::api::Status;
 use crate::api::WriteError;
 use crate::controllers::erasure::ErasureStatus;
 use crate::controllers::moves;
+use crate::controllers::profiles::Profile;
 use crate::rpc;
 use crate::rpc::CLIENT_DEADLINE;
 
@@ -41,7 +42,7 @@ impl Node {
         let directory = self.groups().directory().open_replica();
         let pending =
             directory.and_then(|it| moves::status::pending(self.ctx(), &it, &roster).ok());
-        let not_ready = self.ready().err().map(|why| why.to_string());
+        let not_ready = self.ready().err();
         Status {
             cluster: self.ctx().options.cluster.clone(),
             node: self.id(),
@@ -51,9 +52,14 @@ impl Node {
             groups_leading: leading.count(),
             groups_open: open.len(),
             directory: directory_status,
-            problems: health::problems(self.services(), not_ready.as_deref()),
-            not_ready,
+            problems: health::problems(self.services(), not_ready.as_ref()),
+            not_ready: not_ready.map(|why| why.to_string()),
         }
+    }
+
+    /// Sets the version and the settings that this node compares with its peers'.
+    pub fn publish_profile(&self, profile: Profile) {
+        self.services().profiles.publish(profile);
     }
 
     fn nodes(&self, roster: &Roster) -> Vec<NodeStatus> {
@@ -75,6 +81,7 @@ impl Node {
                 zone: record.zone.clone(),
             },
             up: self.ctx().is_up(node),
+            version: self.services().profiles.version(node),
             state: match (record.state, replacements.get(&node)) {
                 (_, Some(Replacement::Done(earlier))) if !self.ctx().is_up(node) => *earlier,
                 (NodeState::Active, _)

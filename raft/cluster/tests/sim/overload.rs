@@ -82,10 +82,8 @@ fn slowest_ms(world: &World, load: usize, since_ms: u64) -> Result<u64, String> 
 }
 
 fn problems(world: &World, node: NodeId) -> String {
-    world.common.nodes.borrow()[&node]
-        .status()
-        .problems
-        .join("; ")
+    let problems = world.common.nodes.borrow()[&node].status().problems;
+    Vec::from_iter(problems.into_iter().map(|it| it.message)).join("; ")
 }
 
 fn leaders(world: &World) -> Vec<NodeId> {

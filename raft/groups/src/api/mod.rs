@@ -7,6 +7,7 @@ mod cluster;
 pub mod format;
 mod history;
 pub mod memory;
+mod problem;
 mod subscriptions;
 mod usage;
 mod work;
@@ -38,6 +39,7 @@ use crate::api::memory::Memory;
 pub use agenda::*;
 pub use cluster::*;
 pub use history::*;
+pub use problem::*;
 pub use subscriptions::*;
 pub use usage::*;
 pub use work::*;
@@ -512,13 +514,15 @@ pub struct Status {
     /// The reason why this node is not ready, if it is not.
     pub not_ready: Option<String>,
     /// All problems that need an operator's attention, including `not_ready`.
-    pub problems: Vec<String>,
+    pub problems: Vec<HealthProblem>,
 }
 
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     pub record: NodeRecord,
     pub up: bool,
+    /// The version that the node has last reported to this process.
+    pub version: Option<String>,
     /// A running node counts as joining until it votes in the directory.
     pub state: NodeState,
     /// Whether the node votes in the directory.

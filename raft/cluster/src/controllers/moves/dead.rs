@@ -20,6 +20,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Moves;
+use crate::api::HealthProblem;
+use crate::api::ProblemCode;
 use crate::api::ReadError;
 use crate::api::Replacement;
 use crate::api::format;
@@ -78,7 +80,7 @@ impl ReplaceDead {
             std::mem::replace(&mut self.logged, self.moves.board.replacements(ctx, roster));
         for (node, replacement) in &self.logged {
             if before.remove(node).as_ref() != Some(replacement) {
-                tracing::warn!("{}", describe(ctx, *node, replacement));
+                tracing::warn!("{}", describe(ctx, *node, replacement).message);
             }
         }
         for node in before.into_keys().filter(|node| ctx.is_up(*node)) {
@@ -135,8 +137,13 @@ impl Controller for ReplaceDead {
 }
 
 /// Describes a replacement for an operator.
-pub(crate) fn describe(ctx: &Context, node: NodeId, replacement: &Replacement) -> String {
-    match replacement {
+pub(crate) fn describe(ctx: &Context, node: NodeId, replacement: &Replacement) -> HealthProblem {
+    let code = match replacement {
+        Replacement::Blocked(_) => ProblemCode::ReplacementBlocked,
+        Replacement::Done(_) if !ctx.is_up(node) => ProblemCode::NodeReplaced,
+        Replacement::Moving | Replacement::Done(_) => ProblemCode::NodeReplacing,
+    };
+    let message = match replacement {
         Replacement::Blocked(reason) => format!("node {node} cannot be replaced: {reason}"),
         _ if ctx.is_up(node) => format!(
             "node {node} has returned, and gets replicas again once it has caught up and has enough disk space"
@@ -147,7 +154,8 @@ pub(crate) fn describe(ctx: &Context, node: NodeId, replacement: &Replacement) -
         Replacement::Done(_) => format!(
             "node {node} is down and was replaced: start it again, or run `accord cluster remove {node}`"
         ),
-    }
+    };
+    code.of_node(node, message)
 }
 
 /// The times since which nodes have been unreachable without interruption.

@@ -9,13 +9,15 @@ use accord_transport::NodeId;
 
 use super::Scrub;
 use super::wire::Report;
+use crate::api::HealthProblem;
+use crate::api::ProblemCode;
 use crate::api::format;
 
 /// The number of groups that get a line of their own, for each kind of problem.
 const NAMED_MAX: usize = 10;
 
 impl Scrub {
-    pub(crate) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<HealthProblem> {
         let (mut without_copy, mut diverged) =
             (BTreeSet::new(), BTreeMap::<u64, BTreeSet<NodeId>>::new());
         let mut problems = Vec::new();
@@ -27,14 +29,15 @@ impl Scrub {
                 ..
             } = report;
             if files > 0 || damaged > 0 {
-                problems.push(format!(
-                    "node {node} has damaged data (files: {files}, replicas: {damaged})"
-                ));
+                let message =
+                    format!("node {node} has damaged data (files: {files}, replicas: {damaged})");
+                problems.push(ProblemCode::DataDamaged.of_node(node, message));
             }
             if set_aside > 0 {
-                problems.push(format!(
+                let message = format!(
                     "node {node} is fetching damaged replicas from its peers ({set_aside} left)"
-                ));
+                );
+                problems.push(ProblemCode::Repairing.of_node(node, message));
             }
             without_copy.extend(report.without_copy);
             for (id, other) in report.diverged {
@@ -42,14 +45,16 @@ impl Scrub {
             }
         }
         problems.extend(without_copy.into_iter().take(NAMED_MAX).map(|id| {
-            format!(
+            ProblemCode::NoIntactCopy.of_cluster(format!(
                 "{} is damaged, and no reachable replica is intact",
                 self.describe(id)
-            )
+            ))
         }));
         problems.extend(diverged.into_iter().take(NAMED_MAX).map(|(id, nodes)| {
             let (group, nodes) = (self.describe(id), format::nodes(&Vec::from_iter(nodes)));
-            format!("the replicas of {group} on {nodes} are not all equal; all copies are kept")
+            ProblemCode::ReplicasDiffer.of_cluster(format!(
+                "the replicas of {group} on {nodes} are not all equal; all copies are kept"
+            ))
         }));
         problems
     }
