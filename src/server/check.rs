@@ -17,6 +17,7 @@ use crate::agents::webhook::push::PushEndpoints;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
 use crate::config::node::is_loopback;
+use crate::config::node::is_wildcard;
 use crate::config::tls::TlsConfig;
 use crate::net::tls::Tls;
 
@@ -54,6 +55,7 @@ pub fn files(config: &Config, own: &NodeConfig, join: bool) -> Findings {
     for port in [api, peer] {
         if let Some(tls) = found.record(Tls::load(&port, own)) {
             found.warnings.extend(tls.problems());
+            found.warnings.extend(uncovered_api(&tls, own));
         }
     }
     if let Some(file) = &config.access.audit_file {
@@ -131,6 +133,19 @@ impl Findings {
     }
 }
 
+/// Returns a warning if the commands would reject the node's certificate at its `api` address.
+fn uncovered_api(tls: &Tls, own: &NodeConfig) -> Option<String> {
+    let is_covered = is_wildcard(&own.api) || tls.clients.as_ref()?.covers(&own.api);
+    (!is_covered).then(|| {
+        format!(
+            "tls.cert_file does not cover this node's api address {}, so commands and backups cannot connect to it. \
+             Put a certificate from `accord cert new` in [tls], and a public one in [tls.public] \
+             (docs/operate/network.md)",
+            own.api
+        )
+    })
+}
+
 /// Returns a warning for each key or token secret that every user of the machine may read.
 fn readable_secrets(config: &Config) -> impl Iterator<Item = String> {
     const OTHERS_READ: u32 = 0o004;
@@ -139,6 +154,7 @@ fn readable_secrets(config: &Config) -> impl Iterator<Item = String> {
         auth.and_then(|auth| auth.hmac_secret_file.as_ref()),
         auth.and_then(|auth| auth.hmac_second_secret_file.as_ref()),
         config.tls.key_file.as_ref(),
+        config.tls.public.as_ref().map(|public| &public.key_file),
         config.tls.peer.as_ref().map(|peer| &peer.key_file),
     ];
     secrets.into_iter().flatten().filter_map(|path| {

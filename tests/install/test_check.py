@@ -88,6 +88,7 @@ def test_a_check_writes_nothing(folder: Path) -> None:
 WARNINGS: dict[str, Callable[[Path], object]] = {
     "all users may read": lambda folder: (folder / "token.secret").chmod(0o644),
     "not an address of this machine": lambda f: replace(f, "127.0.0.1:8081", "192.0.2.1:8081"),
+    "a public one in [tls.public]": lambda f: replace(f, "127.0.0.1:8081", "127.0.0.9:8081"),
     "DNS rebinding": lambda folder: replace(folder, 'anonymous = "none"', 'anonymous = "read"'),
     "allow_plain": lambda folder: replace(folder, "[tls.peer]", "[tls.peer]\nallow_plain = true"),
 }

@@ -528,6 +528,10 @@ mod tests {
             ),
             ("[rates]\naddress_header = 'X-Real-IP'", "trusted_proxies"),
             ("[tls]\ncert_file = 'c'", "key_file"),
+            (
+                "[tls.public]\ncert_file = 'c'\nkey_file = 'k'",
+                "needs tls.cert_file",
+            ),
             ("[auth]\nanonymous = 'read'\nproxy = 'http://a'", "jwks_url"),
             (
                 "[auth]\njwks_url = 'https://a'\naudience = 'a'\nproxy = 'ftp://u:acc_x@a'",

@@ -341,6 +341,10 @@ impl File {
         expand_some("audit.file", &mut self.audit.file)?;
         expand_some("tls.cert_file", &mut self.tls.cert_file)?;
         expand_some("tls.key_file", &mut self.tls.key_file)?;
+        if let Some(public) = &mut self.tls.public {
+            expand("tls.public.cert_file", &mut public.cert_file)?;
+            expand("tls.public.key_file", &mut public.key_file)?;
+        }
         if let Some(peer) = &mut self.tls.peer {
             expand("tls.peer.cert_file", &mut peer.cert_file)?;
             expand("tls.peer.key_file", &mut peer.key_file)?;

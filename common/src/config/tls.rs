@@ -1,4 +1,4 @@
-//! The sections `[tls]` and `[tls.peer]` of `cluster.toml`.
+//! The sections `[tls]`, `[tls.public]` and `[tls.peer]` of `cluster.toml`.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,16 @@ use super::error::invalid;
 pub struct TlsConfig {
     pub cert_file: Option<PathBuf>,
     pub key_file: Option<PathBuf>,
+    pub public: Option<PublicConfig>,
     pub peer: Option<PeerConfig>,
+}
+
+/// A second certificate of the client port, for the clients that ask for one of its names.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PublicConfig {
+    pub cert_file: PathBuf,
+    pub key_file: PathBuf,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -30,6 +39,12 @@ pub struct PeerConfig {
 
 impl TlsConfig {
     pub fn check(self) -> Result<TlsConfig, ConfigError> {
+        if self.public.is_some() && self.cert_file.is_none() {
+            return Err(invalid(
+                "tls.public",
+                "needs tls.cert_file: a node's only certificate belongs in [tls]",
+            ));
+        }
         match self.cert_file.is_some() == self.key_file.is_some() {
             true => Ok(self),
             false => Err(invalid(

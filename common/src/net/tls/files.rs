@@ -11,11 +11,13 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier as _;
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::pki_types::UnixTime;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 
 use super::explain;
@@ -66,6 +68,23 @@ pub struct Loaded {
     /// The configuration for outgoing connections. Only the peer port has one.
     pub client: Option<Arc<ClientConfig>>,
     pub validity: Validity,
+    leaf: Arc<CertificateDer<'static>>,
+}
+
+impl Loaded {
+    /// Whether the certificate is valid for `name`, which a wildcard may match.
+    pub fn covers(&self, name: &ServerName<'_>) -> bool {
+        ParsedCertificate::try_from(&*self.leaf)
+            .is_ok_and(|leaf| verify_server_name(&leaf, name).is_ok())
+    }
+
+    /// Whether the certificate contains exactly this name. rustls does not list the names, so this searches for
+    /// the DER encoding: the length, and then the text.
+    pub fn lists(&self, name: &str) -> bool {
+        self.leaf.windows(1 + name.len()).any(|field| {
+            usize::from(field[0]) == name.len() && field[1..].eq_ignore_ascii_case(name.as_bytes())
+        })
+    }
 }
 
 impl Files {
@@ -84,6 +103,7 @@ impl Files {
 
     pub fn load(&self) -> Result<Loaded, TlsError> {
         let chain = certificates(&self.cert)?;
+        let leaf = Arc::new(chain[0].clone());
         let validity =
             Validity::of(&chain[0]).ok_or_else(|| TlsError::NoCertificate(self.cert.clone()))?;
         let key = PrivateKeyDer::from_pem_slice(&read_key_file(&self.key)?);
@@ -103,6 +123,7 @@ impl Files {
                 server: Arc::new(server),
                 client: None,
                 validity,
+                leaf,
             });
         };
         let mut roots = RootCertStore::empty();
@@ -145,6 +166,7 @@ impl Files {
             server: Arc::new(server),
             client: Some(Arc::new(client)),
             validity,
+            leaf,
         })
     }
 }

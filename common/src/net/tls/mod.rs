@@ -17,8 +17,11 @@ use accord_raft::Encryption;
 use accord_raft::Node;
 use accord_raft::lock;
 use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::pki_types::UnixTime;
+use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::config::node::NodeConfig;
@@ -48,9 +51,11 @@ pub struct Tls {
 /// The reloadable certificate of one port.
 #[derive(Debug)]
 pub struct Port {
-    /// `api` or `peer`.
+    /// `api`, `public` or `peer`.
     pub name: &'static str,
     files: Files,
+    /// The second certificate of the `api` port.
+    public: Option<Arc<Port>>,
     state: Mutex<PortState>,
     /// Held during a reload, so that a slow one cannot overwrite a later one.
     reloading: Mutex<()>,
@@ -72,14 +77,16 @@ impl Tls {
             peers: None,
         };
         if let Some((cert, key)) = config.cert_file.clone().zip(config.key_file.clone()) {
-            tls.clients = Some(Port::load(
-                "api",
-                Files {
-                    cert,
-                    key,
-                    mutual: None,
-                },
-            )?);
+            let files = |cert, key| Files {
+                cert,
+                key,
+                mutual: None,
+            };
+            let public = config
+                .public
+                .clone()
+                .map(|public| Port::load("public", files(public.cert_file, public.key_file), None));
+            tls.clients = Some(Port::load("api", files(cert, key), public.transpose()?)?);
         }
         if let Some(peer) = config.peer.clone() {
             let host = peer::server_name(&own.peer)
@@ -91,7 +98,7 @@ impl Tls {
                 mutual: Some((peer.ca_file, host)),
             };
             tls.peers = Some(Arc::new(MutualTls {
-                port: Port::load("peer", files)?,
+                port: Port::load("peer", files, None)?,
                 allows_plain: peer.allow_plain,
             }));
         }
@@ -105,6 +112,7 @@ impl Tls {
     pub fn ports(&self) -> impl Iterator<Item = &Arc<Port>> {
         self.clients
             .iter()
+            .chain(self.clients.iter().flat_map(|api| &api.public))
             .chain(self.peers.as_ref().map(|peers| &peers.port))
     }
 
@@ -165,7 +173,7 @@ impl Port {
         match (tcp.peek(&mut first).await?, first) {
             (0, _) => Err(io::ErrorKind::UnexpectedEof.into()),
             (_, [HANDSHAKE_RECORD]) => {
-                let handshake = Box::pin(TlsAcceptor::from(self.loaded().server).accept(tcp));
+                let handshake = Box::pin(self.handshake(tcp));
                 Ok(Stream::Encrypted(Box::new(
                     handshake.await.map_err(explained)?,
                 )))
@@ -184,7 +192,46 @@ impl Port {
         lock(&self.state).failure.is_some()
     }
 
-    fn load(name: &'static str, files: Files) -> Result<Arc<Port>, TlsError> {
+    /// Whether a client that connects to `host:port` gets a certificate for that host.
+    pub fn covers(&self, address: &str) -> bool {
+        peer::server_name(address).is_ok_and(|name| self.select(Some(&name)).covers(&name))
+    }
+
+    async fn handshake(&self, tcp: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        if self.public.is_none() {
+            return TlsAcceptor::from(self.loaded().server).accept(tcp).await;
+        }
+        let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await?;
+        let selected = {
+            let hello = start.client_hello();
+            let name = hello
+                .server_name()
+                .and_then(|name| ServerName::try_from(name).ok());
+            self.select(name.as_ref())
+        };
+        start.into_stream(selected.server).await
+    }
+
+    /// Selects the certificate for the name that a client asks for. Clients never send an IP address.
+    ///
+    /// A public wildcard does not take over the node's own names, whose clients may trust only the cluster's CA.
+    fn select(&self, name: Option<&ServerName<'_>>) -> Loaded {
+        let own = self.loaded();
+        let (Some(public), Some(name @ ServerName::DnsName(text))) = (&self.public, name) else {
+            return own;
+        };
+        let public = public.loaded();
+        match public.covers(name) && (!own.covers(name) || public.lists(text.as_ref())) {
+            true => public,
+            false => own,
+        }
+    }
+
+    fn load(
+        name: &'static str,
+        files: Files,
+        public: Option<Arc<Port>>,
+    ) -> Result<Arc<Port>, TlsError> {
         let state = PortState {
             digest: files.digest(),
             loaded: files.load()?,
@@ -201,6 +248,7 @@ impl Port {
         Ok(Arc::new(Port {
             name,
             files,
+            public,
             state: Mutex::new(state),
             reloading: Mutex::default(),
         }))
