@@ -87,13 +87,17 @@ function top(app) {
 }
 
 /** @param {App} app */
-function outage({ session: { client, hasOutage } }) {
+function outage({ session: { client, hasOutage, isUpgradeBlocked } }) {
   const { previous, reason } = client.state;
   if (!hasOutage) return nothing;
   const cause = previous ? `Lost node ${previous.id}` : "No WebSocket yet";
+  const text =
+    isUpgradeBlocked && !previous
+      ? "Requests reach the node, but WebSockets do not. A proxy must use HTTP/1.1, and pass the Upgrade and Connection headers."
+      : `${cause}: ${reason}. Your messages wait here until a node answers.`;
   return html`
     <p class="notice warn">
-      <span class="grow">${cause}: ${reason}. Your messages wait here until a node answers.</span>
+      <span class="grow">${text}</span>
       <button class="small" @click=${() => client.retryNow()}>Try now</button>
     </p>`;
 }

@@ -49,6 +49,9 @@ function view(site) {
   return signInView(site, app?.session, () => begin(site));
 }
 
+// A base.css from `[web] dir` may not hide it.
+document.querySelector(".files-missing")?.remove();
+
 try {
   const site = await Site.load();
   await site.provider?.resume();

@@ -11,6 +11,9 @@ import { storage } from "./ui/storage.js";
 /** @typedef {{username?: string, token?: string | (() => Promise<string>), cookie?: boolean}} Identity */
 
 const GOING_AWAY = 1001;
+const ABNORMAL = 1006;
+/** A node that answers a plain request with one of these would have upgraded a WebSocket, at least to refuse it. */
+const UPGRADABLE_STATUSES = [401, 403, 426];
 /** A failover is over sooner, and should not flash a warning. */
 const OUTAGE_MS = 1_500;
 const TIMEOUT_MS = 8_000;
@@ -29,6 +32,8 @@ export class Session {
   hasMemberships = false;
   /** Whether it also has the inbox, mentions and the search in a server, which need a finalized upgrade. */
   hasInbox = false;
+  /** Whether requests reach the node, but WebSockets do not. */
+  isUpgradeBlocked = false;
   /** @type {number | undefined} */
   #lostAt;
   #isProbeDue = false;
@@ -154,6 +159,15 @@ export class Session {
     redraw();
   }
 
+  /** A browser hides why a WebSocket failed, so this sends a plain request to the same path. */
+  async #probeUpgrade() {
+    const { username } = this.identity;
+    const query = new URLSearchParams(username ? { username } : {});
+    const { status } = await this.fetch(`/api/connect?${query}`).catch((error) => error);
+    this.isUpgradeBlocked = UPGRADABLE_STATUSES.includes(status);
+    redraw();
+  }
+
   /** @param {import("../accord.js").ConnectionState} state */
   #changed({ status, node, previous, code, reason }) {
     if (status === "closed") this.#ended.abort();
@@ -161,6 +175,7 @@ export class Session {
     if (!node) {
       this.#lostAt ??= performance.now();
       setTimeout(redraw, OUTAGE_MS);
+      if (!previous && code === ABNORMAL) this.#probeUpgrade();
       return;
     }
     // No frame announces a block. A failure keeps the old list.

@@ -31,6 +31,7 @@ use crate::net::tls::Tls;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::telemetry::counters::Counters;
+use crate::telemetry::proxy::MistakeLog;
 
 /// The node's services, configuration and resource limits.
 pub struct App {
@@ -48,6 +49,7 @@ pub struct App {
     pub endpoints: PushEndpoints,
     pub uncounted_calls: crate::agents::UncountedCalls,
     pub counters: Arc<Counters>,
+    pub proxy_mistakes: MistakeLog,
     pub limits: Limits,
     pub cluster: String,
     pub web: WebConfig,

@@ -570,13 +570,14 @@ impl From<Refusal> for Problem {
             Refusal::Banned => Problem::new(Kind::BANNED, "This user is banned here."),
             Refusal::Hidden => Problem::of_read(ReadError::NotFound, Subject::Channel),
             Refusal::NoContact => Problem::of_read(ReadError::NoLeader, Subject::Channel),
+            // Both details fit in a close frame.
             Refusal::Origin => Problem::new(
                 Kind::FORBIDDEN,
-                "The page's origin is not among allowed_origins.",
+                "The page's origin is not among allowed_origins, and differs from Host. A proxy must pass Host unchanged.",
             ),
             Refusal::Host => Problem::new(
                 Kind::FORBIDDEN,
-                "The request's Host is not among allowed_hosts.",
+                "The request's Host is not among allowed_hosts. A proxy must pass Host unchanged.",
             ),
             Refusal::RateLimited(party, act, rate) => {
                 let acts = match act {

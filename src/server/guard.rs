@@ -42,6 +42,8 @@ use crate::protocol::path;
 use crate::protocol::problem::Problem;
 use crate::socket;
 use crate::socket::upgrade::Upgrade;
+use crate::socket::upgrade::UpgradeError;
+use crate::telemetry::proxy::Mistake;
 
 /// The maximum length of a path in the audit log. It fits any percent-encoded username.
 const PATH_CHARS_MAX: usize = 3_200;
@@ -130,7 +132,7 @@ pub async fn guard(
         return next.run(request).await;
     }
     let upgrade = (need == Need::Socket)
-        .then(|| Upgrade::of(&request).ok())
+        .then(|| upgrade_of(&app, &request))
         .flatten();
     let (mut head, mut body) = request.into_parts();
     let (method, uri) = (head.method.clone(), head.uri.clone());
@@ -141,7 +143,10 @@ pub async fn guard(
     let mut caller = Caller::anonymous(&app.access, address);
     let mut admitted = match is_host_allowed {
         true => admit(&app, need, inputs, &mut caller, &mut head, &mut body).await,
-        false => Err(Refusal::Host.into()),
+        false => {
+            app.proxy_mistakes.report(Mistake::Host, &head.headers);
+            Err(Refusal::Host.into())
+        }
     };
     if matches!(need, Need::Append | Need::Signal) {
         admitted = admitted.map_err(|problem| charge_denial(&app, &caller, problem));
@@ -197,6 +202,17 @@ pub async fn guard(
     }
 }
 
+/// Parses a WebSocket handshake, and logs one that a proxy has broken.
+fn upgrade_of(app: &App, request: &Request) -> Option<Upgrade> {
+    let upgrade = Upgrade::of(request);
+    if matches!(upgrade, Err(UpgradeError::NotAnUpgrade))
+        && let Some(mistake) = Mistake::of_missing_upgrade(request.version(), request.headers())
+    {
+        app.proxy_mistakes.report(mistake, request.headers());
+    }
+    upgrade.ok()
+}
+
 /// Charges an append or a signal without a valid credential or right as a request too, because that limit is lower.
 fn charge_denial(app: &App, caller: &Caller, problem: Problem) -> Problem {
     let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&problem.status());
@@ -216,7 +232,10 @@ async fn admit(
     body: &mut Body,
 ) -> Result<(), Problem> {
     let takes_cookie = match browsers::origin(app, &head.headers) {
-        Origin::Foreign => return Err(Refusal::Origin.into()),
+        Origin::Foreign => {
+            app.proxy_mistakes.report(Mistake::Origin, &head.headers);
+            return Err(Refusal::Origin.into());
+        }
         Origin::Trusted => true,
         Origin::Any => false,
         // Browsers send `Origin` with every WebSocket handshake and every unsafe method.

@@ -240,6 +240,7 @@ pub async fn serve(
         endpoints,
         uncounted_calls: Arc::default(),
         counters,
+        proxy_mistakes: Default::default(),
         limits: config.limits,
         cluster: config.cluster.clone(),
         web: config.web.clone(),

@@ -17,6 +17,7 @@ use crate::ops::app::App;
 use crate::protocol::path;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
+use crate::telemetry::proxy::Mistake;
 
 /// Builds the router with all routes and middleware.
 pub fn router(app: Arc<App>) -> Router {
@@ -31,8 +32,13 @@ pub fn router(app: Arc<App>) -> Router {
         .with_state(app)
 }
 
-async fn unknown_path() -> Problem {
-    Problem::new(Kind::UNKNOWN_PATH, "There is nothing at this path.")
+async fn unknown_path(State(app): State<Arc<App>>, request: Request) -> Problem {
+    let problem = Problem::new(Kind::UNKNOWN_PATH, "There is nothing at this path.");
+    let Some(mistake) = Mistake::of_unknown_path(request.uri().path(), request.headers()) else {
+        return problem;
+    };
+    app.proxy_mistakes.report(mistake, request.headers());
+    problem.and("A proxy must serve Accord at the root of its own host, without a path prefix.")
 }
 
 /// The router adds the `Allow` header.

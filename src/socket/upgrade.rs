@@ -24,7 +24,10 @@ const KEY_BYTES: usize = 24;
 /// The reason why an upgrade is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UpgradeError {
-    #[error("This path takes WebSockets only: send an upgrade request.")]
+    #[error(
+        "This path takes WebSockets only: send an upgrade request. A proxy must use HTTP/1.1, and pass the \
+         Upgrade and Connection headers."
+    )]
     NotAnUpgrade,
     #[error("Only version 13 of the WebSocket protocol is supported.")]
     Version,

@@ -20,6 +20,7 @@ use axum::response::Response;
 use crate::ops::app::App;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
+use crate::telemetry::proxy::Mistake;
 use files::File;
 
 /// The Content Security Policy. It forbids inline scripts and styles, and lets only lit-html templates create
@@ -32,8 +33,12 @@ type HandlerResult = Result<Response, Problem>;
 
 /// Serves the page. Its policy allows connections to the other nodes, so that it can fail over, and to the identity
 /// provider.
-pub async fn page(State(app): State<Arc<App>>, request: HeaderMap) -> HandlerResult {
+pub async fn page(State(app): State<Arc<App>>, uri: Uri, request: HeaderMap) -> HandlerResult {
     let mut response = file(&app, app.web.page, "web/index.html", &request).await?;
+    // A stripped prefix leaves no trace in a request, so `web/index.html` reports it.
+    if uri.query() == Some("files-missing") {
+        app.proxy_mistakes.report(Mistake::StrippedPrefix, &request);
+    }
     let mut policy = POLICY.to_owned();
     let siblings = app.siblings.visible_to(&request);
     let origins = siblings.into_iter().flat_map(|node| node.origins);

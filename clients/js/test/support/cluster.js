@@ -144,6 +144,10 @@ class Node {
     logs.set(`node-${id}-${new URL(url).port}`, () => this.#log);
   }
 
+  get log() {
+    return this.#log;
+  }
+
   /** Starts or thaws the node, and waits until it is ready. */
   async start() {
     if (this.#child) this.#child.kill("SIGCONT");
