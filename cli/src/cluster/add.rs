@@ -1,5 +1,7 @@
 //! `accord cluster add`: registers a node, and prints its configuration and the command that starts it.
 
+use accord_common::config::node::host_of;
+use accord_common::config::node::suggested_api_listen;
 use reqwest::Method;
 use serde::Deserialize;
 use serde::Serialize;
@@ -66,15 +68,25 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         section: node.section(id),
         command: format!("accord serve --config cluster.toml --node {id} --join"),
     };
-    let printed = output.print(&report, || report.to_text());
+    let printed = output.print(&report, || report.to_text(&node));
     wait::finish(watch, Goal::Active(id)).await.and(printed)
 }
 
 impl NewNode {
+    fn init_command(&self, id: u64) -> String {
+        let [api, peer] =
+            [&self.api, &self.peer].map(|address| address.rsplit(':').next().unwrap_or_default());
+        format!(
+            "accord init --hosts {} --join {id} --api-port {api} --peer-port {peer} --config cluster/MEMBER/cluster.toml",
+            host_of(&self.api)
+        )
+    }
+
     fn section(&self, id: u64) -> String {
         let line = |key: &str, value: &str| format!("{key} = {}\n", toml::Value::from(value));
         let mut text = format!("[[node]]\nid = {id}\n");
         text += &line("api", &self.api);
+        text.extend(suggested_api_listen(&self.api).map(|address| line("api_listen", &address)));
         text += &line("peer", &self.peer);
         text += &line("data_dir", &format!("data/node-{id}"));
         text.extend(self.zone.iter().map(|zone| line("zone", zone)));
@@ -83,14 +95,20 @@ impl NewNode {
 }
 
 impl Report {
-    fn to_text(&self) -> String {
+    fn to_text(&self, node: &NewNode) -> String {
         let Report { id, command, .. } = self;
         if self.dry_run {
             return format!("Would add node {id}. Nothing was changed.");
         }
+        let init = node.init_command(*id);
+        let init = printable(&init);
         let section: Vec<_> = self.section.lines().map(printable).collect();
         format!(
-            "Added node {id}. Copy a member's cluster.toml to its machine, and append:\n\n{}\n\n\
+            "Added node {id}. If `accord init --hosts` created the cluster, this writes the node's folder from a \
+             member's:\n\n  \
+             {init}\n\n\
+             Otherwise, copy a member's cluster.toml to the machine, with the files that it names, such as \
+             token.secret and ca.pem. Append:\n\n{}\n\n\
              This data_dir is relative to the node's working directory. For a service, change it to an absolute path.\n\
              If the cluster uses TLS, `accord cert new --node {id}` issues its certificate. Then start it:\n\n  \
              {command}\n\n\

@@ -51,6 +51,14 @@ pub fn is_loopback(address: &str) -> bool {
         || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
+/// Returns the `api_listen` for a generated section, if `api` has a host name. Debian resolves a machine's own name
+/// to 127.0.1.1, and a node handles that only for its peer port.
+pub fn suggested_api_listen(api: &str) -> Option<String> {
+    let (_, port) = api.rsplit_once(':')?;
+    let is_name = host_of(api).parse::<IpAddr>().is_err();
+    (is_name && !is_loopback(api)).then(|| format!("0.0.0.0:{port}"))
+}
+
 /// Returns the host of `host:port`, without IPv6 brackets.
 pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

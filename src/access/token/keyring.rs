@@ -282,7 +282,8 @@ pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
     const KEY: &str = "auth.hmac_secret_file";
     if path.try_exists().is_ok_and(|exists| !exists) {
         let reason = format!(
-            "{} does not exist: copy it from another node, or run `accord token` to generate it",
+            "{} does not exist: copy it from another node, because all nodes need the same secret. To create a \
+             cluster's first secret, see docs/operate/security.md",
             path.display()
         );
         return Err(invalid(KEY, reason));

@@ -153,7 +153,7 @@ fn relocatable(out: &Path, config: &Path) -> std::io::Result<PathBuf> {
 }
 
 /// Checks that a certificate can be issued for one node. The other nodes would not trust a new CA.
-fn check_single(config: &Config, id: u64, out: &Path) -> Result<(), Box<dyn Error>> {
+pub fn check_single(config: &Config, id: u64, out: &Path) -> Result<(), Box<dyn Error>> {
     if config.node(id).is_none() {
         return Err(format!("the file has no node {id}: add its [[node]] section first").into());
     }
@@ -210,12 +210,13 @@ fn params(hosts: Vec<String>, name: &str, days: u32) -> Result<CertificateParams
     Ok(params)
 }
 
-/// Returns a node's subject alternative names. They include loopback, for local health checks.
+/// Returns a node's subject alternative names. They include loopback, for local health checks, and `accord`,
+/// because nginx verifies all servers of an upstream against one name.
 fn hosts(node: &NodeConfig, more: &[String]) -> Vec<String> {
     let own = [&node.api, &node.peer]
         .into_iter()
         .filter(|address| !is_wildcard(address));
-    let mut hosts = BTreeSet::from(["localhost", "127.0.0.1", "::1"]);
+    let mut hosts = BTreeSet::from(["accord", "localhost", "127.0.0.1", "::1"]);
     hosts.extend(
         own.map(|address| host_of(address))
             .chain(more.iter().map(|host| host.trim())),

@@ -18,12 +18,14 @@ use crate::cli::credentials::PRIVATE;
 use crate::cli::credentials::PUBLIC;
 use crate::cli::credentials::cert;
 use crate::config::Config;
-use crate::config::node::is_loopback;
+use crate::config::node::suggested_api_listen;
 use crate::config::path;
 
 /// The file with the node's id and the cluster's URLs. The systemd units read it.
-const NODE_ENV: &str = "node.env";
-const PRIVATE_DIRECTORY: u32 = 0o700;
+pub const NODE_ENV: &str = "node.env";
+pub const PRIVATE_DIRECTORY: u32 = 0o700;
+pub const INSTALL_COMMANDS: &str = "sudo install -g accord -m 640 -t /etc/accord ./*\n  \
+    sudo systemctl enable --now --no-block accord";
 
 /// The sections after the nodes.
 const ACCESS: &str = r#"
@@ -34,12 +36,17 @@ hmac_secret_file = "${ACCORD_CONFIG_DIR}/token.secret"
 # Refuses a token whose user is named like an API key or an agent.
 reserve_names = true
 # The other sites whose pages may use the nodes from a browser.
-# allowed_origins = ["https://chat.example.org"]
+# allowed_origins = ["https://app.example.org"]
 
-# Clients must trust ca.pem. For browsers, use a certificate from a public CA here.
+# The commands, backups and your proxy verify this certificate with ca.pem.
 [tls]
 cert_file = "${ACCORD_CONFIG_DIR}/node-${ACCORD_NODE}.pem"
 key_file = "${ACCORD_CONFIG_DIR}/node-${ACCORD_NODE}.key"
+
+# Browsers do not trust ca.pem. If they connect without a proxy, add a public certificate.
+# [tls.public]
+# cert_file = "/etc/letsencrypt/live/chat.example.org/fullchain.pem"
+# key_file = "/etc/letsencrypt/live/chat.example.org/privkey.pem"
 
 [tls.peer]
 cert_file = "${ACCORD_CONFIG_DIR}/node-${ACCORD_NODE}.pem"
@@ -58,15 +65,19 @@ pub struct Options {
     /// Write one folder for each of these machines: host names or IP addresses, comma-separated
     #[arg(long, value_name = "HOST", value_delimiter = ',', num_args = 1.., value_parser = Host::parse)]
     pub hosts: Vec<Host>,
+    /// Write the folder of one new node, with the id from `accord cluster add`. Uses the CA in --out, and adds
+    /// the node to --config
+    #[arg(long, requires = "hosts", conflicts_with = "name", value_name = "ID")]
+    pub join: Option<u64>,
     /// Directory to create for the folders and the certificate authority (CA)
     #[arg(long, requires = "hosts", value_name = "DIR", default_value = "cluster", value_parser = path::parser())]
-    out: PathBuf,
+    pub out: PathBuf,
     /// The cluster's name
     #[arg(long, requires = "hosts", default_value = "accord")]
     name: String,
     /// Port for clients, on every machine
     #[arg(long, requires = "hosts", value_name = "PORT", default_value_t = 8081)]
-    api_port: u16,
+    pub api_port: u16,
     /// Port for the other nodes, on every machine
     #[arg(long, requires = "hosts", value_name = "PORT", default_value_t = 9081)]
     peer_port: u16,
@@ -131,24 +142,32 @@ fn configuration(options: &Options) -> String {
          [cluster]\nname = {}\nreplace_dead_after_ms = 900000\n",
         toml::Value::from(options.name.as_str())
     );
+    for (id, host) in (1..).zip(&options.hosts) {
+        text += &node_section(options, id, host);
+    }
+    text + ACCESS
+}
+
+pub fn node_section(options: &Options, id: u64, host: &Host) -> String {
     let data = match options.data_dir.starts_with(['/', '~', '$']) {
         true => PathBuf::from(&options.data_dir),
         false => Path::new(&format!("${{{}}}", path::CONFIG_DIR)).join(&options.data_dir),
     };
-    for (id, host) in (1..).zip(&options.hosts) {
-        let (api, peer) = (
-            host.with_port(options.api_port),
-            host.with_port(options.peer_port),
-        );
-        text += &format!("\n[[node]]\nid = {id}\napi = \"{api}\"\n");
-        // Debian resolves a machine's own name to 127.0.1.1. The node handles that only for its peer port.
-        if matches!(host, Host::Name(_)) && !is_loopback(&api) {
-            text += &format!("api_listen = \"0.0.0.0:{}\"\n", options.api_port);
-        }
-        let data_dir = toml::Value::from(data.join(format!("node-{id}")).display().to_string());
-        text += &format!("peer = \"{peer}\"\ndata_dir = {data_dir}\n");
+    let (api, peer) = (
+        host.with_port(options.api_port),
+        host.with_port(options.peer_port),
+    );
+    let mut text = format!("\n[[node]]\nid = {id}\napi = \"{api}\"\n");
+    if let Some(address) = suggested_api_listen(&api) {
+        text += &format!("api_listen = \"{address}\"\n");
     }
-    text + ACCESS
+    let data_dir = toml::Value::from(data.join(format!("node-{id}")).display().to_string());
+    text + &format!("peer = \"{peer}\"\ndata_dir = {data_dir}\n")
+}
+
+/// Returns the text of a node's [`NODE_ENV`].
+pub fn variables(config: &Config, id: u64) -> String {
+    format!("ACCORD_NODE={id}\nACCORD_URLS={}\n", urls(config))
 }
 
 fn write_all(
@@ -167,7 +186,7 @@ fn write_all(
         let folder = dir.join(host.folder());
         private.create(&folder)?;
         cert::issue(&authority, node, &[], cert::NODE_DAYS, &folder)?;
-        let variables = format!("ACCORD_NODE={}\nACCORD_URLS={}\n", node.id, urls(config));
+        let variables = variables(config, node.id);
         for (name, content, mode) in [
             ("cluster.toml", text, PUBLIC),
             (NODE_ENV, variables.as_str(), PUBLIC),
@@ -219,8 +238,7 @@ fn next_steps(options: &Options, config: &Config) -> String {
     text + &format!(
         "Keep {key} off the machines. You need it to renew certificates and to add nodes.\n\n\
          Copy each folder to its machine, and start the node in that folder. With the Debian package:\n  \
-         sudo install -g accord -m 640 -t /etc/accord ./*\n  \
-         sudo systemctl enable --now --no-block accord\n\
+         {INSTALL_COMMANDS}\n\
          Without it:\n  \
          accord serve --node ID\n\n\
          When all nodes run, check the cluster from here:\n  \

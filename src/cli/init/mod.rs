@@ -2,6 +2,7 @@
 //! a missing configuration file.
 
 mod host;
+mod join;
 mod machines;
 
 use std::error::Error;
@@ -20,7 +21,8 @@ const CLUSTER_TOML: &str = include_str!("../../../cluster.toml");
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// File to create without --hosts; an existing file is never overwritten
+    /// File to create without --hosts; an existing file is never overwritten. With --join, the cluster.toml in a
+    /// member's folder
     #[arg(
         long,
         env = "ACCORD_CONFIG",
@@ -41,6 +43,9 @@ impl Options {
 }
 
 pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
+    if let Some(id) = options.machines.join {
+        return join::run(&options.machines, id, &options.config);
+    }
     match options.machines.hosts.is_empty() {
         true => Ok(write_example(&options.config)?),
         false if options.has_config_flag() => {
