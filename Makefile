@@ -176,7 +176,7 @@ check: setup ## Check formatting, lints, documentation and dependencies; changes
 		echo "check: cargo-deny is not installed, so deny.toml was not checked (cargo install cargo-deny)"; \
 	fi
 	@if command -v shellcheck >/dev/null; then shellcheck -x fuzz/*.sh scripts/*.sh scripts/rocksdb/*.sh .ci/* examples/run examples/check web/check web/vendor/sync \
-		packaging/*.sh packaging/debian/{*.sh,p*} packaging/systemd/backup tests/{install,openapi,tools}/check clients/*/check; fi
+		packaging/*.sh packaging/debian/{*.sh,p*} packaging/systemd/backup tests/{install,openapi,tools}/check tests/install/*.sh clients/*/check; fi
 
 .PHONY: fix
 fix: setup ## Format the code and apply clippy's automatic fixes

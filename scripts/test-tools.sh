@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the tools that only tests need: Chromium and iproute2 as system packages, and cargo-nextest, nginx,
+# Installs the tools that only tests need: Chromium, iproute2 and jq as system packages, and cargo-nextest, nginx,
 # SeaweedFS, Docker Compose and promtool under $ACCORD_CACHE. Asks before it acts as root, if a terminal is attached.
 # Tests that need a missing tool report that they are skipped.
 #
@@ -25,6 +25,7 @@ readonly SHELL_PACKAGE=chromium-headless-shell
 lacks_shell() { ! have "$SHELL_PACKAGE" && apt-cache show "$SHELL_PACKAGE" >/dev/null 2>&1; }
 # Only root runs the tests in network namespaces.
 lacks_ip() { [[ "$(id -u)" == 0 ]] && ! have ip; }
+lacks_jq() { [[ "$(id -u)" == 0 ]] && ! have jq; }
 
 # from_conda NAME PROGRAM PACKAGE: installs a package's self-contained program as tools/NAME/bin/PROGRAM.
 from_conda() {
@@ -59,6 +60,7 @@ packages=()
 if lacks_browser; then packages+=(chromium); fi
 if lacks_shell; then packages+=("$SHELL_PACKAGE"); fi
 if lacks_ip; then packages+=(iproute2); fi
+if lacks_jq; then packages+=(jq); fi
 
 # SeaweedFS is the S3 server for the backup tests. Docker Compose reads deploy/compose.yaml.
 have weed || from_conda seaweedfs weed \

@@ -119,7 +119,7 @@ for tool in awk basename bash cat cut dirname env find head ln mkdir rm sed sha2
     ln -s "$(command -v $tool)" bin/
 done
 mock() { printf '#!/usr/bin/env bash\n%s\n' "$2" >"bin/$1" && chmod +x "bin/$1"; }
-for tool in cc c++ ip micromamba; do mock $tool ''; done
+for tool in cc c++ ip jq micromamba; do mock $tool ''; done
 mock id 'echo 0'
 mock cargo 'echo cargo 999.0.0'
 mock apt-get 'echo "$*" >>~/apt.log; if [[ $1 == install ]]; then ln -s cc ~/bin/"${!#}"; fi'
