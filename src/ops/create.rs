@@ -95,7 +95,7 @@ pub async fn server(
     request: ServerRequest,
     key: Option<&str>,
 ) -> Result<Server, Problem> {
-    let name = ServerName::parse(&request.name)?;
+    let name = ServerName::parse_with_min(&request.name, app.limits.name_chars_min)?;
     let key = key.map(IdempotencyKey::parse).transpose()?;
     let advice = RetryAdvice::of_key(key.as_ref());
     if !request.has_settings() {
@@ -139,7 +139,7 @@ pub async fn channel(
     request: ChannelRequest,
     key: Option<&str>,
 ) -> Result<Listed, Problem> {
-    let name = ChannelName::parse(&request.name)?;
+    let name = ChannelName::parse_with_min(&request.name, app.limits.name_chars_min)?;
     let key = key.map(IdempotencyKey::parse).transpose()?;
     let (advice, scope) = (
         RetryAdvice::of_key(key.as_ref()),

@@ -70,7 +70,7 @@ pub async fn update(
     let key = key.map(IdempotencyKey::parse).transpose()?;
     let name = fields
         .name
-        .map(|name| parse_name(object, name))
+        .map(|name| parse_name(object, name, app.limits.name_chars_min))
         .transpose()?;
     if name.is_some() && app.access.visibility(object.scope()) == Ok(Some(Visibility::Direct)) {
         return Err(super::members::fixed_name());
@@ -210,11 +210,11 @@ fn parse_set<T, U>(
     field.map(|value| value.map(parse).transpose()).transpose()
 }
 
-fn parse_name(object: Object, name: Option<String>) -> Result<String, Problem> {
+fn parse_name(object: Object, name: Option<String>, chars_min: usize) -> Result<String, Problem> {
     let name = name.ok_or_else(|| Problem::bad_request("The field \"name\" must not be null."))?;
     Ok(match object {
-        Object::Server(_) => ServerName::parse(&name)?.as_str().to_owned(),
-        Object::Channel(..) => ChannelName::parse(&name)?.as_str().to_owned(),
+        Object::Server(_) => ServerName::parse_with_min(&name, chars_min)?.to_string(),
+        Object::Channel(..) => ChannelName::parse_with_min(&name, chars_min)?.to_string(),
     })
 }
 

@@ -47,6 +47,10 @@ name = "holder"
 kind = "worker"
 reply = "stream"
 
+# The description declares the lowest minimum.
+[limits]
+name_chars_min = 1
+
 # A busy machine must not cause a 503, which would count as a finding.
 [timing]
 request_timeout_ms = 30000

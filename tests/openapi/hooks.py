@@ -96,7 +96,7 @@ RULES_BEYOND_SCHEMAS = [
     "is not a worker",
     "channels have no agents",
     # Texts are judged after trimming and normalising, or by their bytes.
-    "name must have 3 to 100 characters",
+    "name must have 1 to 100 characters",
     "key must have 1 to 255 bytes",
     "key must have 1 to 256 bytes",
     "reaction must have 1 to 64 bytes",

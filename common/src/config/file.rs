@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use accord_raft::MoveOptions;
+use accord_raft::names::NAME_CHARS_MAX;
 use serde::Deserialize;
 
 use super::Config;
@@ -110,6 +111,7 @@ pub struct NodeSection {
 pub struct LimitsSection {
     pub message_bytes_max: usize,
     pub request_bytes_max: usize,
+    pub name_chars_min: usize,
     pub socket_unacked_max: usize,
     pub sockets_max: usize,
     pub keep_alive_ms: u64,
@@ -176,6 +178,7 @@ impl Default for LimitsSection {
         LimitsSection {
             message_bytes_max: limits.message_bytes_max,
             request_bytes_max: limits.request_bytes_max,
+            name_chars_min: limits.name_chars_min,
             socket_unacked_max: limits.socket_unacked_max,
             sockets_max: limits.sockets_max,
             keep_alive_ms: 75_000,
@@ -245,6 +248,7 @@ pub const KEYS: &[&str] = &[
     "node.fast_path",
     "limits.message_bytes_max",
     "limits.request_bytes_max",
+    "limits.name_chars_min",
     "limits.socket_unacked_max",
     "limits.sockets_max",
     "limits.keep_alive_ms",
@@ -554,6 +558,11 @@ fn check_limits(limits: &LimitsSection) -> Result<Limits, ConfigError> {
         limits.socket_unacked_max,
         1..=10_000,
     )?;
+    within(
+        "limits.name_chars_min",
+        limits.name_chars_min,
+        1..=NAME_CHARS_MAX,
+    )?;
     within("limits.sockets_max", limits.sockets_max, 1..=1_000_000)?;
     within(
         "limits.keep_alive_ms",
@@ -563,6 +572,7 @@ fn check_limits(limits: &LimitsSection) -> Result<Limits, ConfigError> {
     Ok(Limits {
         message_bytes_max: message,
         request_bytes_max: request,
+        name_chars_min: limits.name_chars_min,
         socket_unacked_max: limits.socket_unacked_max,
         sockets_max: limits.sockets_max,
         keep_alive: Duration::from_millis(limits.keep_alive_ms),

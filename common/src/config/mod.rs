@@ -108,6 +108,8 @@ pub struct Limits {
     pub message_bytes_max: usize,
     /// The maximum size of a request body or a client's frame.
     pub request_bytes_max: usize,
+    /// The minimum number of code points in a new name of a server or channel.
+    pub name_chars_min: usize,
     /// The maximum number of unacknowledged sends on a socket. At the limit, the node stops reading from it.
     pub socket_unacked_max: usize,
     /// The maximum number of WebSockets on this node.
@@ -121,6 +123,7 @@ impl Default for Limits {
         Limits {
             message_bytes_max: 16_384,
             request_bytes_max: 65_536,
+            name_chars_min: 3,
             socket_unacked_max: 100,
             sockets_max: 50_000,
             // Longer than the usual 60 s of load balancers, which could otherwise reuse a connection as it
@@ -409,6 +412,10 @@ data_dir = "data/node-3"
         refused(
             &with("[limits]\nmessage_bytes_max = 0"),
             "limits.message_bytes_max",
+        );
+        refused(
+            &with("[limits]\nname_chars_min = 0"),
+            "limits.name_chars_min",
         );
         refused(
             &with("[limits]\nrequest_bytes_max = 10"),

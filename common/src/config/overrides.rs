@@ -61,6 +61,9 @@ pub struct Overrides {
     /// limits.request_bytes_max
     #[arg(long, env = "ACCORD_REQUEST_BYTES_MAX", value_name = "BYTES")]
     request_bytes_max: Option<usize>,
+    /// limits.name_chars_min
+    #[arg(long, env = "ACCORD_NAME_CHARS_MIN", value_name = "COUNT")]
+    name_chars_min: Option<usize>,
     /// limits.socket_unacked_max
     #[arg(long, env = "ACCORD_SOCKET_UNACKED_MAX", value_name = "COUNT")]
     socket_unacked_max: Option<usize>,
@@ -127,6 +130,7 @@ impl Overrides {
         let limits = &mut file.limits;
         replace(&mut limits.message_bytes_max, &self.message_bytes_max);
         replace(&mut limits.request_bytes_max, &self.request_bytes_max);
+        replace(&mut limits.name_chars_min, &self.name_chars_min);
         replace(&mut limits.socket_unacked_max, &self.socket_unacked_max);
         replace(&mut limits.sockets_max, &self.sockets_max);
         replace(&mut limits.keep_alive_ms, &self.keep_alive_ms);

@@ -14,8 +14,6 @@ use std::sync::Arc;
 use thiserror::Error;
 use unicode_normalization::UnicodeNormalization as _;
 
-/// The minimum number of code points in a server or channel name.
-pub const NAME_CHARS_MIN: usize = 3;
 /// The maximum number of code points in a server or channel name.
 pub const NAME_CHARS_MAX: usize = 100;
 /// The maximum number of code points in a username that a client chooses itself.
@@ -62,11 +60,11 @@ pub enum NameError {
     Blank { what: &'static str },
 }
 
-/// The name of a server: 3 to 100 code points without control characters.
+/// The name of a server: 1 to 100 code points without control characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerName(String);
 
-/// The name of a channel: 3 to 100 code points without control characters.
+/// The name of a channel: 1 to 100 code points without control characters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelName(String);
 
@@ -94,7 +92,15 @@ impl ServerName {
     /// # Errors
     /// [`NameError::Characters`], [`NameError::Control`] or [`NameError::Blank`].
     pub fn parse(text: impl AsRef<str>) -> Result<Self, NameError> {
-        parse_name("A server name", text.as_ref()).map(Self)
+        Self::parse_with_min(text.as_ref(), 1)
+    }
+
+    /// Like [`Self::parse`], for a new name, which needs at least `chars_min` code points.
+    ///
+    /// # Errors
+    /// Those of [`Self::parse`].
+    pub fn parse_with_min(text: &str, chars_min: usize) -> Result<Self, NameError> {
+        parse_name("A server name", text, chars_min).map(Self)
     }
 }
 
@@ -104,7 +110,15 @@ impl ChannelName {
     /// # Errors
     /// [`NameError::Characters`], [`NameError::Control`] or [`NameError::Blank`].
     pub fn parse(text: impl AsRef<str>) -> Result<Self, NameError> {
-        parse_name("A channel name", text.as_ref()).map(Self)
+        Self::parse_with_min(text.as_ref(), 1)
+    }
+
+    /// Like [`Self::parse`], for a new name, which needs at least `chars_min` code points.
+    ///
+    /// # Errors
+    /// Those of [`Self::parse`].
+    pub fn parse_with_min(text: &str, chars_min: usize) -> Result<Self, NameError> {
+        parse_name("A channel name", text, chars_min).map(Self)
     }
 }
 
@@ -259,9 +273,9 @@ impl_string_traits!(
     IdempotencyKey
 );
 
-fn parse_name(what: &'static str, text: &str) -> Result<String, NameError> {
+fn parse_name(what: &'static str, text: &str, chars_min: usize) -> Result<String, NameError> {
     let text: String = text.trim().nfc().collect();
-    check_char_count(what, &text, NAME_CHARS_MIN, NAME_CHARS_MAX)?;
+    check_char_count(what, &text, chars_min, NAME_CHARS_MAX)?;
     reject_control_chars(what, &text)?;
     if text.chars().all(is_invisible) {
         return Err(NameError::Blank { what });
@@ -346,7 +360,7 @@ mod tests {
     #[test]
     fn names_are_counted_in_code_points() {
         for letter in LETTERS {
-            for (count, fits) in [(0, false), (2, false), (3, true), (100, true), (101, false)] {
+            for (count, fits) in [(0, false), (1, true), (100, true), (101, false)] {
                 let text = letter.repeat(count);
                 assert_eq!(
                     ServerName::parse(&*text).is_ok(),
@@ -373,7 +387,7 @@ mod tests {
             assert_eq!(ChannelName::parse(text).unwrap().as_str(), "caf\u{e9}");
         }
         assert_eq!(ServerName::parse("a b  c").unwrap().as_str(), "a b  c");
-        assert!(ServerName::parse(" ab ").is_err());
+        assert!(ServerName::parse_with_min(" ab ", 3).is_err());
         assert_eq!(Username::parse(" a ").unwrap().as_str(), " a ");
         assert_eq!(MessageBody::parse(" a\n", 3).unwrap().as_str(), " a\n");
     }
@@ -447,7 +461,7 @@ mod tests {
     fn errors_are_sentences() {
         let check = |error: NameError, text: &str| assert_eq!(error.to_string(), text);
         check(
-            ServerName::parse("ab").unwrap_err(),
+            ServerName::parse_with_min("ab", 3).unwrap_err(),
             "A server name must have 3 to 100 characters, but this one has 2.",
         );
         check(
@@ -481,7 +495,7 @@ mod tests {
         fn what_is_accepted_is_kept_as_it_was(text in ".{0,120}") {
             let count = text.chars().count();
             if let Ok(name) = ServerName::parse(&*text) {
-                prop_assert!((3..=100).contains(&name.as_str().chars().count()));
+                prop_assert!((1..=100).contains(&name.as_str().chars().count()));
                 prop_assert_eq!(ServerName::parse(&name), Ok(name.clone()));
             }
             prop_assert_eq!(Username::parse(&*text).is_ok(), (1..=64).contains(&count));
