@@ -104,7 +104,7 @@ pub enum Command {
     ///
     /// `accord import` reads the output.
     Export(Box<Arguments<export::Options>>),
-    /// Post the messages of an export, or of a JSON or CSV file, exactly once and in order.
+    /// Post the messages of an Accord or Slack export, or of a JSON or CSV file, exactly once and in order.
     ///
     /// The command validates the whole file before it writes anything. Run it again to resume an interrupted
     /// import. The messages get new ids, and their timestamp is the time of the import unless

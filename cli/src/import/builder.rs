@@ -170,7 +170,7 @@ fn fit_app_records(records: &mut [Record], remarks: &mut Remarks) {
         None,
     );
     for record in records.iter_mut().filter(|record| record.is_from_app) {
-        if streamed.contains(&record.message.len()) {
+        if streamed.contains(&record.size()) {
             record.form = Form::Streamed;
         }
         if record.timestamp < previous {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::collections::HashSet;
 
+use accord_raft::names::ChannelName;
 use data_encoding::HEXLOWER;
 use reqwest::Method;
 use serde::Deserialize;
@@ -22,6 +23,7 @@ use super::export_file::Section;
 use super::members::has_token;
 use super::record::as_history;
 use super::retention::Policy;
+use super::workspace::EXTERNAL_ID_PREFIX;
 use crate::channel::Channel;
 use crate::channel::author_query;
 use crate::directory::List;
@@ -56,6 +58,7 @@ pub struct Entry {
     #[serde(default)]
     pub users: BTreeSet<String>,
     agent: Option<String>,
+    external_id: Option<String>,
     pub retention: Option<Policy>,
     pub effective_retention: Option<Policy>,
     topic: Option<IgnoredAny>,
@@ -124,7 +127,7 @@ pub async fn assign_one(
 
 /// Assigns each exported channel to the one with its id, or else to the only one with its name. A private channel
 /// is never assigned by name, because a channel with that name may have other members. A direct conversation is
-/// assigned by its users.
+/// assigned by its users. The id of a channel from Slack is its external id.
 pub async fn assign_all(
     nodes: &Nodes,
     server: Option<Uuid>,
@@ -148,7 +151,16 @@ pub async fn assign_all(
     let by_users: HashMap<_, _> = direct
         .map(|entry| ((entry.users.clone(), entry.agent.clone()), entry.id))
         .collect();
+    let by_slack_id: HashMap<_, _> = entries
+        .iter()
+        .filter_map(|entry| Some((entry.external_id.as_ref()?, entry.id)))
+        .filter(|(id, _)| id.starts_with(EXTERNAL_ID_PREFIX))
+        .collect();
     let assign = |section: &Section| {
+        let imported = section
+            .external_id
+            .as_ref()
+            .and_then(|id| by_slack_id.get(id));
         let namesake = match by_name.get(section.name.as_str()) {
             _ if section.direct => by_users
                 .get(&(
@@ -162,7 +174,7 @@ pub async fn assign_all(
         Assignment {
             section: section.clone(),
             name: section.name.clone(),
-            existing: ids.get(&section.id).copied().or(namesake),
+            existing: ids.get(&section.id).or(imported).copied().or(namesake),
         }
     };
     Ok(sections
@@ -170,6 +182,28 @@ pub async fn assign_all(
         .filter(|it| is_wanted(it))
         .map(assign)
         .collect())
+}
+
+/// Fails if the name of a new channel is too short for the cluster. A node validates the name first, and then finds
+/// that the request's server does not exist.
+pub async fn check_names(nodes: &Nodes, assignments: &[Assignment]) -> Result<(), Error> {
+    let new = assignments
+        .iter()
+        .filter(|it| it.existing.is_none() && !it.section.direct);
+    let Some(name) = new.map(|it| &it.name).min_by_key(|it| it.chars().count()) else {
+        return Ok(());
+    };
+    ChannelName::parse(name).map_err(|cause| Error::Input(cause.to_string()))?;
+    let request = Request::write(Method::POST, List::Channels(Uuid::nil()).path());
+    match nodes
+        .fetch::<IgnoredAny>(&request.json(&json!({ "name": name })))
+        .await
+    {
+        Err(error) if error.status() == Some(400) => Err(Error::Input(format!(
+            "the channel \"{name}\": {error} Set limits.name_chars_min or ACCORD_NAME_CHARS_MIN to 1 on the nodes."
+        ))),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Converts the error for an unknown name into `None`.
@@ -233,7 +267,7 @@ pub async fn restrict(nodes: &Nodes, server: Uuid, section: &Section) -> Result<
             return Ok(());
         }
     }
-    Err(section.location().error(
+    Err(section.location.error(
         "the exported server is for members only, but the destination is not; import it under a new name, or run \
          `accord settings --members-only true`"
             .to_owned(),
@@ -267,9 +301,8 @@ pub async fn describe(nodes: &Nodes, path: &str, section: &Section) -> Result<()
     if description.topic.is_some() || description.data.is_some() {
         let request = Request::write(Method::PATCH, path).json(&description);
         let updated = nodes.fetch::<IgnoredAny>(&request).await;
-        updated.map_err(|error| {
-            error.context(format!("{}: the topic and data", section.location()))
-        })?;
+        updated
+            .map_err(|error| error.context(format!("{}: the topic and data", section.location)))?;
     }
     Ok(())
 }
@@ -297,7 +330,7 @@ impl Assignment {
         if self.section.private {
             let entry = Entry::read(nodes, &channel.path).await?;
             if !entry.private {
-                return Err(self.section.location().error(format!(
+                return Err(self.section.location.error(format!(
                     "the exported channel is private, but \"{}\" is public; import it under a new name",
                     entry.name
                 )));
@@ -314,7 +347,7 @@ impl Assignment {
         let nowhere = Channel::new(nodes, Uuid::nil(), Uuid::nil());
         let request = Request::get(format!("{}/members", nowhere.path));
         match nodes.fetch::<IgnoredAny>(&request).await {
-            Err(error) if is_unknown_path(&error) => Err(self.section.location().error(format!(
+            Err(error) if is_unknown_path(&error) => Err(self.section.location.error(format!(
                 "the exported channel is private, but {} runs a version without private channels",
                 nodes.current().url
             ))),

@@ -17,6 +17,7 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use uuid::Uuid;
 
+use super::builder::Settings;
 use super::json::syntax_error;
 use super::members::Roles;
 use super::record::Contents;
@@ -45,8 +46,15 @@ pub trait Source: BufRead + Seek {}
 
 impl<T: BufRead + Seek> Source for T {}
 
+/// The storage of an export's channels.
+pub trait Loader {
+    /// Reads and validates a channel.
+    fn load(&mut self, section: &Section, settings: Settings<'_>) -> Result<Loaded, Error>;
+}
+
+/// An export of Accord or of a Slack workspace.
 pub struct Export {
-    reader: Reader,
+    pub loader: Box<dyn Loader>,
     /// Present if the whole server was exported.
     pub server: Option<Section>,
     pub channels: Vec<Section>,
@@ -63,7 +71,7 @@ pub struct Loaded {
 }
 
 /// The line of a server or a channel.
-#[derive(Clone, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 pub struct Section {
     pub id: Uuid,
     pub name: String,
@@ -94,10 +102,7 @@ pub struct Section {
     #[serde(default)]
     pub bans: Vec<Rule>,
     #[serde(skip)]
-    line: usize,
-    /// The offset of the next line.
-    #[serde(skip)]
-    offset: u64,
+    pub location: Location,
 }
 
 #[derive(Deserialize)]
@@ -160,6 +165,8 @@ struct Reader {
     line: usize,
     /// The offset of the next line.
     offset: u64,
+    /// The `line` and `offset` after the line of each channel.
+    starts: BTreeMap<Uuid, (usize, u64)>,
 }
 
 /// Returns whether a file that begins with these bytes is an export.
@@ -180,9 +187,10 @@ impl Export {
             text: Vec::new(),
             line: 0,
             offset: 0,
+            starts: BTreeMap::new(),
         };
         let (mut server, mut channels) = (None, Vec::<Section>::new());
-        let (mut is_open, mut is_in_channel, mut ids) = (false, false, BTreeSet::new());
+        let (mut is_open, mut is_in_channel) = (false, false);
         let mut remarks = Remarks::default();
         while let Some(kind) = reader.next()? {
             match (kind.as_str(), is_open) {
@@ -204,7 +212,8 @@ impl Export {
                 ("server", true) => server = Some(reader.section()?),
                 ("channel", true) => {
                     let section = reader.section()?;
-                    if !ids.insert(section.id) {
+                    let start = (reader.line, reader.offset);
+                    if reader.starts.insert(section.id, start).is_some() {
                         return Err(reader.error("the file has this channel twice"));
                     }
                     channels.push(section);
@@ -223,42 +232,42 @@ impl Export {
                 Err(reader.error("the export is incomplete, because its \"end\" line is missing"))
             }
             false => Ok(Export {
-                reader,
+                loader: Box::new(reader),
                 server,
                 channels,
                 remarks,
             }),
         }
     }
+}
 
-    /// Reads and validates the lines of a channel.
-    pub fn load(&mut self, section: &Section, keeps_times: bool) -> Result<Loaded, Error> {
-        let reader = &mut self.reader;
-        reader.source.seek(SeekFrom::Start(section.offset))?;
-        (reader.line, reader.offset) = (section.line, section.offset);
+impl Loader for Reader {
+    fn load(&mut self, section: &Section, settings: Settings<'_>) -> Result<Loaded, Error> {
+        (self.line, self.offset) = self.starts[&section.id];
+        self.source.seek(SeekFrom::Start(self.offset))?;
         let (mut contents, mut roles, mut counts) =
             (Contents::default(), Roles::of(section), Vec::new());
         let mut state = BTreeMap::new();
-        while let Some(kind) = reader.next()? {
-            let location = Location::line(reader.line);
+        while let Some(kind) = self.next()? {
+            let location = Location::line(self.line);
             match kind.as_str() {
                 "member" => {
-                    let member = reader.parse()?;
-                    reader.check_rule(&member)?;
+                    let member = self.parse()?;
+                    self.check_rule(&member)?;
                     roles.add_member(member);
                 }
                 "message" => {
-                    let message: Message = reader.parse()?;
+                    let message: Message = self.parse()?;
                     counts.push(
                         message
                             .reactions
                             .iter()
                             .fold(0, |sum, it| it.count.saturating_add(sum)),
                     );
-                    message.add(location, keeps_times, &mut contents)?;
+                    message.add(location, settings.keeps_times, &mut contents)?;
                 }
                 "state" => {
-                    let StateLine { key, value } = reader.parse()?;
+                    let StateLine { key, value } = self.parse()?;
                     if !(1..=STATE_KEY_BYTES_MAX).contains(&key.len()) {
                         return Err(location.error(InvalidTransaction::KeySize));
                     }
@@ -268,7 +277,7 @@ impl Export {
                         return Err(location.error("the channel has this key twice"));
                     }
                 }
-                "reaction" => reader.parse::<Reaction>()?.apply(location, &mut contents)?,
+                "reaction" => self.parse::<Reaction>()?.apply(location, &mut contents)?,
                 _ => break,
             }
         }
@@ -294,12 +303,6 @@ impl Export {
             roles,
             state: state.collect(),
         })
-    }
-}
-
-impl Section {
-    pub fn location(&self) -> Location {
-        Location::line(self.line)
     }
 }
 
@@ -431,8 +434,7 @@ impl Reader {
         Ok(Section {
             name,
             private: section.private || section.direct,
-            line: self.line,
-            offset: self.offset,
+            location: Location::line(self.line),
             ..section
         })
     }

@@ -18,12 +18,14 @@ use super::json;
 use super::record::Contents;
 use super::record::Location;
 use super::record::line_breaks;
+use super::workspace;
 use crate::error::Error;
 use crate::output::note;
 
 /// The maximum size of a file that is held in memory, to be validated before the first write. An export is instead
 /// read twice from its file.
-const FILE_BYTES_MAX: u64 = 1 << 30;
+pub const FILE_BYTES_MAX: u64 = 1 << 30;
+const ZIP_SIGNATURE: &[u8] = b"PK\x03\x04";
 const SAVE_AS_UTF8: &str =
     "this is not UTF-8 text; save the file as UTF-8 (in Excel: \"CSV UTF-8\")";
 
@@ -37,10 +39,14 @@ pub fn read(path: &Path, settings: Settings<'_>) -> Result<Input, Error> {
     let unreadable = |error: io::Error| Error::Input(error.to_string());
     let bytes = match path.to_str() {
         Some("-") => read_bytes(io::stdin()),
+        _ if path.is_dir() => return workspace::read_folder(path, settings),
         _ => {
             let mut file = BufReader::new(File::open(path).map_err(unreadable)?);
             if export_file::is_export(file.fill_buf().map_err(unreadable)?) && path.is_file() {
                 return Export::open(Box::new(file)).map(Input::Export);
+            }
+            if file.buffer().starts_with(ZIP_SIGNATURE) && path.is_file() {
+                return workspace::read_zip(file.into_inner(), settings);
             }
             read_bytes(file)
         }
@@ -77,7 +83,7 @@ fn read_bytes(source: impl Read) -> io::Result<Vec<u8>> {
 
 /// Decodes UTF-8 or UTF-16. Legacy code pages are rejected: they cannot be detected reliably, and a wrong
 /// guess would be stored permanently.
-fn decode(bytes: Vec<u8>) -> Result<String, Error> {
+pub fn decode(bytes: Vec<u8>) -> Result<String, Error> {
     let text = match bytes.as_slice() {
         [b'P', b'K', 3, 4, ..] | [0x1f, 0x8b, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
             let cause = "this is an archive or a workbook; unpack it, or save it as CSV";

@@ -32,11 +32,16 @@ struct Object<'a>(BTreeMap<String, &'a RawValue>);
 type Item<'a> = (Location, &'a RawValue);
 
 pub fn parse(text: &str, builder: &mut Builder<'_>) -> Result<(), Error> {
+    add_all(items(text, builder.settings.chat)?, builder)
+}
+
+/// Adds all messages of a channel.
+pub fn add_all(items: Vec<Item<'_>>, builder: &mut Builder<'_>) -> Result<(), Error> {
     let mut apps = apps::Reader::default();
-    let items = items(text, builder.settings.chat)?.into_iter();
     // A change becomes a message only if the file lacks the original.
-    let (changes, messages): (Vec<_>, Vec<_>) =
-        items.partition(|(_, value)| apps.note_change(value.get()));
+    let (changes, messages): (Vec<_>, Vec<_>) = items
+        .into_iter()
+        .partition(|(_, value)| apps.note_change(value.get()));
     for (location, value) in messages.into_iter().chain(changes) {
         let object = add((location, value), &mut apps, builder)?;
         for reply in object.list("slackdump_thread_replies").unwrap_or_default() {

@@ -144,13 +144,13 @@ impl Roles {
     pub fn report_unpermitted(&self, section: &Section, remarks: &mut Remarks) {
         for member in self.members.iter().filter(|_| !section.direct) {
             if member.banned || is_read_only(member) {
-                remarks.add(Remark::RestrictedMember, section.location());
+                remarks.add(Remark::RestrictedMember, section.location);
             } else if has(member, Right::Manage) {
-                remarks.add(Remark::Manager, section.location());
+                remarks.add(Remark::Manager, section.location);
             }
         }
         for _ in &self.grants {
-            remarks.add(Remark::Grants, section.location());
+            remarks.add(Remark::Grants, section.location);
         }
     }
 

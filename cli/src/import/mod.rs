@@ -6,6 +6,7 @@
 //! Invariant: every record is imported as it is, or has a [`Remark`], or fails the import before its first write.
 
 mod apps;
+mod archive;
 mod bans;
 mod builder;
 mod changes;
@@ -30,6 +31,7 @@ mod retention;
 mod slack;
 mod state;
 pub mod time;
+mod workspace;
 
 use std::path::Path;
 use std::path::PathBuf;
@@ -56,7 +58,7 @@ pub struct Options {
     // Without a channel, this is the file. clap can skip a positional argument only if no flag follows it.
     #[arg(required = false, required_unless_present = "file")]
     channel: PathBuf,
-    /// An export, or JSON or CSV with "username" and "message"; - is standard input
+    /// An export, Slack's ZIP file or folder, or JSON or CSV with "username" and "message"; - is standard input
     file: Option<PathBuf>,
     /// The author of messages that have none
     #[arg(long, value_name = "NAME")]
@@ -79,12 +81,7 @@ pub struct Options {
 }
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
-    let settings = Settings {
-        default_user: options.user.as_deref(),
-        chat: options.chat.as_deref(),
-        keeps_times: options.keep_times,
-    };
-    let input = file::read(options.path(), settings);
+    let input = file::read(options.path(), options.settings());
     let report = match input.map_err(|error| options.in_file(error))? {
         Input::Messages(contents) => import_messages(nodes, &options, contents).await?,
         Input::Export(export) => import_export(nodes, &options, export).await?,
@@ -99,7 +96,7 @@ async fn import_messages(
 ) -> Result<Report, Error> {
     let name = options.channel().ok_or_else(|| {
         let cause =
-            "only a file from `accord export` names its channels; put a channel before the file";
+            "only an export of Accord or of a Slack workspace names its channels; put a channel before the file";
         options.in_file(Error::Input(cause.to_owned()))
     })?;
     let server = List::Servers.resolve(nodes, &options.server).await?;
@@ -133,6 +130,7 @@ async fn import_export(
     if let Some(private) = assignments.iter().find(|it| it.section.private) {
         private.check_support(nodes).await?;
     }
+    destination::check_names(nodes, &assignments).await?;
     let mut pass = Pass::new(nodes, options, false);
     // A single channel is checked just before it is written.
     if options.dry_run || assignments.len() > 1 || server.is_none() {
@@ -161,6 +159,14 @@ async fn import_export(
 }
 
 impl Options {
+    fn settings(&self) -> Settings<'_> {
+        Settings {
+            default_user: self.user.as_deref(),
+            chat: self.chat.as_deref(),
+            keeps_times: self.keep_times,
+        }
+    }
+
     fn path(&self) -> &Path {
         self.file.as_ref().unwrap_or(&self.channel)
     }

@@ -111,7 +111,7 @@ impl<'a> Pass<'a> {
     ) -> Result<(), Error> {
         for assignment in assignments {
             let section = &assignment.section;
-            let loaded = export.load(section, self.options.keep_times);
+            let loaded = export.loader.load(section, self.options.settings());
             let mut loaded = loaded.map_err(|error| self.options.in_file(error))?;
             escape_commands(&mut loaded.contents);
             let Some(server) = server.filter(|_| self.writes || assignment.existing.is_some())
@@ -298,7 +298,7 @@ impl<'a> Pass<'a> {
     }
 
     fn remark(&mut self, remark: Remark, section: &Section) {
-        self.report.remarks.add(remark, section.location());
+        self.report.remarks.add(remark, section.location);
     }
 }
 

@@ -42,7 +42,7 @@ pub struct Plan<'a> {
     stored: Vec<Option<Stored>>,
 }
 
-/// The id and the seq of a message. Those of an expired one may be unknown.
+/// The id of a message, and the seq that a reply in its thread names. Those of an expired one may be unknown.
 #[derive(Clone, Copy, Default)]
 struct Stored {
     id: Option<Uuid>,
@@ -150,7 +150,8 @@ impl<'a> Plan<'a> {
         let record = &self.records[index];
         self.stored[index] = Some(Stored {
             id: Some(message.id),
-            seq: Some(message.seq),
+            // Threads do not nest. An earlier import of a longer history may have put this root into one.
+            seq: message.thread().or(Some(message.seq)),
         });
         if record.is_streamed() && message.is_streaming() {
             self.open_streams.push((record, message.seq));

@@ -42,6 +42,8 @@ pub struct Record {
     pub is_history: bool,
     /// Whether Slack, slackdump or Telegram wrote the record.
     pub is_from_app: bool,
+    /// Whether `reply_to` names the root of a Slack thread.
+    pub is_in_slack_thread: bool,
 }
 
 /// The way in which a message is written.
@@ -59,6 +61,8 @@ pub enum Form {
 /// The position of a record in its file, counted from 1.
 #[derive(Clone, Copy, Default)]
 pub struct Location {
+    /// The path within an archive.
+    file: Option<&'static str>,
     line: usize,
     /// The item of a JSON array. The whole array may be on one line.
     item: Option<usize>,
@@ -106,7 +110,8 @@ impl Record {
 
     /// Returns the bytes of the post that count toward the size limit.
     pub fn size(&self) -> usize {
-        self.post().message.len() + self.data.as_ref().map_or(0, |data| data.get().len())
+        let mentions: usize = self.mentions.iter().map(String::len).sum();
+        self.post().message.len() + mentions + self.data.as_ref().map_or(0, |data| data.get().len())
     }
 
     pub fn is_streamed(&self) -> bool {
@@ -125,12 +130,27 @@ impl Record {
 
 impl Location {
     pub fn line(line: usize) -> Location {
-        Location { line, item: None }
+        Location {
+            line,
+            ..Location::default()
+        }
     }
 
     pub fn item(line: usize, item: usize) -> Location {
         let item = Some(item);
-        Location { line, item }
+        Location {
+            item,
+            ..Location::line(line)
+        }
+    }
+
+    pub fn file(path: &'static str) -> Location {
+        Location::default().in_file(path)
+    }
+
+    pub fn in_file(self, path: &'static str) -> Location {
+        let file = Some(path);
+        Location { file, ..self }
     }
 
     pub fn error(self, cause: impl fmt::Display) -> Error {
@@ -140,9 +160,13 @@ impl Location {
 
 impl fmt::Display for Location {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.item {
-            None => write!(formatter, "line {}", self.line),
-            Some(item) => write!(formatter, "item {item} of the list from line {}", self.line),
+        match (self.file, self.item) {
+            (Some(file), None) => formatter.write_str(file),
+            (Some(file), Some(item)) => write!(formatter, "item {item} of {file}"),
+            (None, None) => write!(formatter, "line {}", self.line),
+            (None, Some(item)) => {
+                write!(formatter, "item {item} of the list from line {}", self.line)
+            }
         }
     }
 }

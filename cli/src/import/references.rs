@@ -48,7 +48,25 @@ pub fn link(records: &mut [Record], remarks: &mut Remarks) -> Result<(), Error> 
             roots.insert(seq, index);
         }
     }
+    link_slack_threads(records);
     Ok(())
+}
+
+/// Puts Slack's replies into threads. The first reply replaces a missing root, so that the thread stays together.
+fn link_slack_threads(records: &mut [Record]) {
+    let mut first_replies = HashMap::new();
+    for index in 0..records.len() {
+        let record = &records[index];
+        if record.is_in_slack_thread {
+            let root = match record.parent {
+                Some(parent) => records[parent].root.unwrap_or(parent),
+                None => *first_replies
+                    .entry(record.reply_to.clone())
+                    .or_insert(index),
+            };
+            records[index].root = (root != index).then_some(root);
+        }
+    }
 }
 
 impl<'a> Ids<'a> {
@@ -93,6 +111,9 @@ impl<'a> Ids<'a> {
                     "names a later message, {}; sort the file with the oldest message first",
                     self.records[*later].location
                 )));
+            }
+            (None, _) if record.is_in_slack_thread => {
+                remarks.add(Remark::SlackRoot, record.location)
             }
             (None, _) => remarks.add(Remark::UnknownParent, record.location),
         }

@@ -47,11 +47,18 @@ pub enum Remark {
     LongName,
     Namesake,
     TimeRaised,
+    SlackRoot,
+    SlackBroadcast,
+    SlackExternal,
+    Archived,
+    DirectAsPrivate,
+    OtherFile,
+    UnlistedFolder,
 }
 
-/// The number of records with each remark, and the first of them.
+/// The number of records with each remark, and those that the report names.
 #[derive(Default)]
-pub struct Remarks(BTreeMap<Remark, (u64, Location)>);
+pub struct Remarks(BTreeMap<Remark, (u64, Vec<Location>)>);
 
 #[derive(Default)]
 pub struct Report {
@@ -148,6 +155,23 @@ impl Remark {
             Remark::TimeRaised => {
                 "the message gets the previous one's time, because its own is earlier"
             }
+            Remark::SlackRoot => {
+                "the thread starts at its first reply, because its root is skipped or not in the file"
+            }
+            Remark::SlackBroadcast => {
+                "the reply was also sent to the channel, but appears only in its thread"
+            }
+            Remark::SlackExternal => {
+                "the author is not in the workspace's list of users, and gets their id appended"
+            }
+            Remark::Archived => "the archived channel becomes an ordinary one",
+            Remark::DirectAsPrivate => {
+                "the conversation becomes a private channel, because its members or authors do not fit a direct one"
+            }
+            Remark::OtherFile => "skipped, because the file holds no messages of a channel",
+            Remark::UnlistedFolder => {
+                "skipped, because no list of channels has this name; rename the folder, or import it alone"
+            }
             Remark::NotExported => {
                 "a channel is missing, because the export could not read it; this line has its id"
             }
@@ -157,12 +181,21 @@ impl Remark {
 
 impl Remarks {
     pub fn add(&mut self, remark: Remark, location: Location) {
-        self.0.entry(remark).or_insert((0, location)).0 += 1;
+        self.extend(remark, 1, &[location]);
     }
 
     pub fn merge(&mut self, later: Remarks) {
-        for (remark, (count, location)) in later.0 {
-            self.0.entry(remark).or_insert((0, location)).0 += count;
+        for (remark, (count, locations)) in later.0 {
+            self.extend(remark, count, &locations);
+        }
+    }
+
+    /// Keeps the first location, or all of them if each stands for a skipped channel.
+    fn extend(&mut self, remark: Remark, count: u64, locations: &[Location]) {
+        let (total, named) = self.0.entry(remark).or_default();
+        *total += count;
+        if named.is_empty() || matches!(remark, Remark::UnlistedFolder | Remark::DirectInUse) {
+            named.extend(locations);
         }
     }
 
@@ -178,11 +211,13 @@ impl Remarks {
 
 impl Report {
     pub fn print(&self, output: Output, dry_run: bool) -> Result<(), Error> {
-        for (remark, (count, first)) in &self.remarks.0 {
-            note(&match count - 1 {
-                0 => format!("{first}: {}", remark.text()),
-                more => format!("{first} and {more} more: {}", remark.text()),
-            });
+        for (remark, (count, named)) in &self.remarks.0 {
+            for location in named {
+                note(&match count - named.len() as u64 {
+                    0 => format!("{location}: {}", remark.text()),
+                    more => format!("{location} and {more} more: {}", remark.text()),
+                });
+            }
         }
         let summary = Summary {
             imported: self.imported,

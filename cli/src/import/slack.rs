@@ -1,8 +1,11 @@
 //! Converts Slack's markup and user ids into the text and the names that people saw.
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::collections::HashSet;
+use std::rc::Rc;
 
+use accord_raft::machine::channel::mentions::MENTIONS_MAX;
 use accord_raft::names::USERNAME_CHARS_MAX;
 use accord_raft::names::Username;
 
@@ -17,8 +20,19 @@ const TS_DECIMALS: usize = 6;
 const OWN_NAMES: &[&str] = &["user_profile", "thread_ts", "client_msg_id", "bot_id"];
 const PROFILE_NAMES: &[&str] = &["user_profile", "user_profile.name"];
 
+/// The names that a workspace's lists give to ids. They are the same in all its channels.
+#[derive(Default)]
+pub struct Directory {
+    pub users: HashMap<String, String>,
+    /// The users whose names have their ids appended.
+    pub namesakes: HashSet<String>,
+    pub public_channels: HashMap<String, String>,
+}
+
 #[derive(Default)]
 pub struct Converter {
+    /// Empty for a single file.
+    directory: Rc<Directory>,
     /// The last name that the file has for each user id.
     names: HashMap<String, String>,
     /// One item for each record. It is `None` if the record has no `ts`.
@@ -30,9 +44,20 @@ struct Source {
     ts: String,
     /// The author's id, unless the author is a bot with a `username` of its own.
     user: Option<String>,
+    is_in_thread: bool,
+    is_broadcast: bool,
 }
 
 impl Converter {
+    /// Creates the converter for a channel of a workspace.
+    pub fn new(directory: &Rc<Directory>) -> Converter {
+        Converter {
+            directory: Rc::clone(directory),
+            has_own_fields: true,
+            ..Converter::default()
+        }
+    }
+
     /// Learns a user's name, also from a record that is skipped.
     pub fn add_name(&mut self, fields: &impl Fields) {
         let name = fields.optional(PROFILE_NAMES);
@@ -66,7 +91,12 @@ impl Converter {
             let is_person =
                 name.is_none() || name == user || name == fields.optional(PROFILE_NAMES);
             let user = user.filter(|_| is_person);
-            Box::new(Source { ts, user })
+            Box::new(Source {
+                ts,
+                user,
+                is_in_thread: fields.optional(&["thread_ts"]).is_some(),
+                is_broadcast: fields.optional(&["subtype"]).as_deref() == Some("thread_broadcast"),
+            })
         });
         self.sources.push(source);
     }
@@ -79,27 +109,66 @@ impl Converter {
         if !self.has_own_fields && !has_own_times {
             return false;
         }
-        let renamed = separate_namesakes(&mut self.names);
-        for (record, source) in contents.records.iter_mut().zip(self.sources) {
+        let is_workspace = !self.directory.users.is_empty();
+        let (renamed, remark) = match is_workspace {
+            true => (self.separate_external_users(), Remark::SlackExternal),
+            false => (separate_namesakes(&mut self.names), Remark::SlackNamesake),
+        };
+        let sources = std::mem::take(&mut self.sources);
+        for (record, source) in contents.records.iter_mut().zip(sources) {
             let Some(source) = source else { continue };
-            if source.user.as_ref().is_some_and(|id| renamed.contains(id)) {
-                contents.remarks.add(Remark::SlackNamesake, record.location);
-            }
-            if let Some(name) = source.user.and_then(|user| self.names.get(&user)) {
+            let id = source.user.unwrap_or_default();
+            if let Some(name) = self.user(&id) {
                 record.username.clone_from(name);
             }
             let mut mentions = record.message.split("<@").skip(1);
             let is_nameless = |rest: &str| {
                 let id = rest.split_once('>').map(|(id, _)| id);
-                id.is_some_and(|id| is_user_id(id) && !self.names.contains_key(id))
+                id.is_some_and(|id| is_user_id(id) && self.user(id).is_none())
             };
-            if is_user_id(&record.username) || mentions.any(is_nameless) {
-                contents.remarks.add(Remark::SlackId, record.location);
+            let keeps_id = is_user_id(&record.username) || mentions.any(is_nameless);
+            for (is_due, remark) in [
+                (renamed.contains(&id), remark),
+                (
+                    self.directory.namesakes.contains(&id),
+                    Remark::SlackNamesake,
+                ),
+                (keeps_id, Remark::SlackId),
+                (source.is_broadcast, Remark::SlackBroadcast),
+            ] {
+                if is_due {
+                    contents.remarks.add(remark, record.location);
+                }
             }
-            record.message = plain_text(&record.message, &self.names);
+            record.mentions = self.directory.mentioned_in(&record.message);
+            record.message = plain_text(&record.message, &self);
             record.id = Some(source.ts);
+            record.is_in_slack_thread = source.is_in_thread;
         }
         true
+    }
+
+    fn user(&self, id: &str) -> Option<&String> {
+        self.directory.users.get(id).or_else(|| self.names.get(id))
+    }
+
+    /// Appends the id to the name of each user from another workspace, who may have a namesake in any channel.
+    /// Returns the ids of those users.
+    fn separate_external_users(&mut self) -> HashSet<String> {
+        self.names
+            .retain(|id, _| !self.directory.users.contains_key(id));
+        for (id, name) in &mut self.names {
+            append_id(name, id);
+        }
+        self.names.keys().cloned().collect()
+    }
+}
+
+impl Directory {
+    fn mentioned_in(&self, markup: &str) -> Vec<String> {
+        let user = |rest: &str| self.users.get(rest.split_once(['>', '|'])?.0);
+        let names: BTreeSet<_> = markup.split("<@").skip(1).filter_map(user).collect();
+        names.into_iter().take(MENTIONS_MAX).cloned().collect()
     }
 }
 
@@ -111,11 +180,15 @@ pub fn separate_namesakes(names: &mut HashMap<String, String>) -> HashSet<String
     }
     let mut renamed = HashSet::new();
     for (id, name) in names.iter_mut().filter(|(_, name)| counts[&**name] > 1) {
-        let room = USERNAME_CHARS_MAX.saturating_sub(id.len() + 1);
-        *name = format!("{name:.room$}-{id}");
+        append_id(name, id);
         renamed.insert(id.clone());
     }
     renamed
+}
+
+fn append_id(name: &mut String, id: &str) {
+    let room = USERNAME_CHARS_MAX.saturating_sub(id.len() + 1);
+    *name = format!("{name:.room$}-{id}");
 }
 
 fn is_user_id(text: &str) -> bool {
@@ -125,7 +198,7 @@ fn is_user_id(text: &str) -> bool {
         && text.contains(|char: char| char.is_ascii_digit())
 }
 
-fn plain_text(mut markup: &str, names: &HashMap<String, String>) -> String {
+pub fn plain_text(mut markup: &str, names: &Converter) -> String {
     let mut text = String::with_capacity(markup.len());
     while let Some((before, rest)) = markup.split_once('<')
         && let Some((inside, after)) = rest.split_once('>')
@@ -140,7 +213,7 @@ fn plain_text(mut markup: &str, names: &HashMap<String, String>) -> String {
 }
 
 /// Converts a mention or a link, given without its angle brackets.
-fn reference(inside: &str, names: &HashMap<String, String>) -> Option<String> {
+fn reference(inside: &str, names: &Converter) -> Option<String> {
     let (target, label) = match inside.split_once('|') {
         Some((target, label)) => (target, Some(label).filter(|label| !label.is_empty())),
         None => (inside, None),
@@ -148,9 +221,12 @@ fn reference(inside: &str, names: &HashMap<String, String>) -> Option<String> {
     Some(match (target.split_at_checked(1)?, label) {
         (("@", id), _) => format!(
             "@{}",
-            names.get(id).map(String::as_str).or(label).unwrap_or(id)
+            names.user(id).map(String::as_str).or(label).unwrap_or(id)
         ),
-        (("#", id), _) => format!("#{}", label.unwrap_or(id)),
+        (("#", id), _) => {
+            let listed = names.directory.public_channels.get(id);
+            format!("#{}", label.or(listed.map(String::as_str)).unwrap_or(id))
+        }
         (("!", _), Some(label)) => label.to_owned(),
         (("!", group), None) => format!("@{group}"),
         _ if !target.contains(':') => return None,
@@ -174,6 +250,10 @@ mod tests {
     #[test]
     fn markup_becomes_the_text_that_people_saw() {
         let names = HashMap::from([("U1".to_owned(), "ada".to_owned())]);
+        let names = Converter {
+            names,
+            ..Converter::default()
+        };
         for (markup, text) in [
             ("&lt;b&gt; &amp;lt;", "<b> &lt;"),
             ("<@U1> <@U2|bo> <@U3>", "@ada @bo @U3"),

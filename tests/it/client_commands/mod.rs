@@ -6,6 +6,7 @@ mod cluster;
 mod export;
 mod recovery;
 mod state;
+mod workspace;
 
 use std::process::{Output, Stdio};
 

@@ -22,7 +22,7 @@ async fn with_keys() -> (Cluster, Api) {
 }
 
 /// `auth` holds the lines of `[auth]`.
-async fn with_keys_and(auth: &str) -> (Cluster, Api) {
+pub async fn with_keys_and(auth: &str) -> (Cluster, Api) {
     let key = |key: &str, right: &str| {
         let sha256 = HEXLOWER.encode(&Sha256::digest(key));
         format!(
@@ -43,7 +43,7 @@ async fn with_keys_and(auth: &str) -> (Cluster, Api) {
     (cluster, api)
 }
 
-async fn as_admin(cluster: &Cluster, line: &str, input: &str) -> Output {
+pub async fn as_admin(cluster: &Cluster, line: &str, input: &str) -> Output {
     let words: Vec<_> = line.split(' ').collect();
     finish(accord(cluster, &words).env("ACCORD_TOKEN", ADMIN), input).await
 }

@@ -16,17 +16,15 @@ const EXPORT: &str = r#"{"type":"export","format":1}
 
 fn load(bytes: &[u8], keeps_times: bool) -> Result<Contents, Error> {
     let default_user = Some("ada");
-    match parse(
-        bytes.to_vec(),
-        Settings {
-            default_user,
-            keeps_times,
-            chat: None,
-        },
-    )? {
+    let settings = Settings {
+        default_user,
+        keeps_times,
+        chat: None,
+    };
+    match parse(bytes.to_vec(), settings)? {
         Input::Messages(contents) => Ok(contents),
         Input::Export(mut export) => match export.channels.pop() {
-            Some(section) => Ok(export.load(&section, keeps_times)?.contents),
+            Some(section) => Ok(export.loader.load(&section, settings)?.contents),
             None => Ok(Contents::default()),
         },
     }
