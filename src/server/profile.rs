@@ -50,6 +50,7 @@ fn shared_settings(config: &Config, keys: &TrustedKeys) -> BTreeMap<String, u64>
         "[[api_key]]": Value::from_iter(api_keys),
         "[[agent]]": Value::from_iter(agents),
         "[[endpoint]]": Value::from_iter(config.endpoints.iter().map(|it| it.name.as_str())),
+        "limits.name_chars_min": limits.name_chars_min,
         "limits.message_bytes_max": limits.message_bytes_max,
         "limits.request_bytes_max": limits.request_bytes_max,
     });

@@ -55,6 +55,9 @@ cert_file = "${ACCORD_CONFIG_DIR}/node-${ACCORD_NODE}.pem"
 key_file = "${ACCORD_CONFIG_DIR}/node-${ACCORD_NODE}.key"
 ca_file = "${ACCORD_CONFIG_DIR}/ca.pem"
 
+[limits]
+name_chars_min = 1
+
 [[agent]]
 name = "accord"
 kind = "builtin"

@@ -61,7 +61,8 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
 /// Returns a message for the user if the file exists or cannot be written.
 #[expect(clippy::print_stdout, reason = "this is the command's output")]
 fn write_example(path: &Path) -> Result<(), String> {
-    write_new(path, CLUSTER_TOML).map_err(|error| match error.kind() {
+    let text = CLUSTER_TOML.replace("name_chars_min = 3", "name_chars_min = 1");
+    write_new(path, &text).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             format!(
                 "{path} exists and was not changed. To use it, run `accord serve --config {path} --node ID`. \
@@ -118,6 +119,7 @@ mod tests {
             let config = Config::load(&path, node, &Overrides::default()).unwrap();
             let dead_after = config.moves.replace_dead_after.unwrap();
             assert_eq!(dead_after.as_secs(), 15 * 60);
+            assert_eq!(config.limits.name_chars_min, 1);
         }
     }
 }
