@@ -14,8 +14,9 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No node is reachable and can serve writes."
+      # The range bridges the gaps of a problem that comes and goes.
       - alert: AccordDegraded
-        expr: max by (job, code) (accord_problems) > 0
+        expr: max by (job, code) (max_over_time(accord_problems[2m])) > 0
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -167,7 +167,8 @@ pub async fn channel(
     }
     let first = parse_users("members", first, FIRST_MEMBERS_MAX)?;
     let mut members: BTreeMap<&str, u8> = first.iter().map(|user| (user.as_str(), 0)).collect();
-    if let Some(creator) = caller.acting_user().filter(|_| is_owner || is_private) {
+    let joins = is_owner || is_private && !caller.imports(&app.access, scope);
+    if let Some(creator) = caller.acting_user().filter(|_| joins) {
         caller.require_user(&app.access, creator, scope).await?;
         let rights = if is_owner {
             rules::READ | rules::WRITE | rules::MANAGE

@@ -22,7 +22,8 @@ pub fn publish(app: &App, config: &Config) {
     let endpoints = app.endpoints.secrets().map(|it| ("endpoint", it));
     for (section, (name, secret)) in agents.chain(endpoints) {
         let name = format!("the secret of the {section} \"{name}\"");
-        settings.insert(name, digest(&json!(secret.expose())));
+        let salted = json!({ "cluster": config.cluster, "name": name, "secret": secret.expose() });
+        settings.insert(name, digest(&salted));
     }
     app.node.publish_profile(Profile {
         version: env!("ACCORD_VERSION").to_owned(),

@@ -77,7 +77,18 @@ def problems() -> str:
         "A REST error is `application/problem+json`, and its `type` is `/problems/NAME`. "
         "An [`error` frame](protocol.md#errors) has that value in `problem`."
     )
-    return page("Problem types", intro, table("status | name | title | what to do", sorted(rows)))
+    health = [
+        (f"`{code}`", action.replace("{node}", "N").replace('\\"', '"'))
+        for code, action in find(r'\w+ "([a-z-]+)": "(.*)",', "pub enum ProblemCode")
+    ]
+    return page(
+        "Problem types",
+        intro,
+        table("status | name | title | what to do", sorted(rows)),
+        "## Problems of the cluster",
+        "These codes are in `problem_details` of `/api/cluster`, and in `accord_problems`.",
+        table("code | next step", sorted(health)),
+    )
 
 
 def limits() -> str:

@@ -38,7 +38,7 @@ def occupy_store(folder: Path) -> None:
 
 AGENT = '[[agent]]\nname = "hook"\nkind = "webhook"\nurl = "http://127.0.0.1:1"\nsecret_file = "x"'
 FAULTS: dict[str, Callable[[Path], object]] = {
-    "unknown field": lambda folder: add(folder, "[limits]\nsocket_max = 1"),
+    "unknown field": lambda folder: replace(folder, "[limits]", "[limits]\nsocket_max = 1"),
     "cluster.replication": lambda folder: replace(folder, "name =", "replication = 5\nname ="),
     "token.secret does not exist": lambda folder: (folder / "token.secret").unlink(),
     "32 bytes": lambda folder: (folder / "token.secret").write_text("short"),

@@ -246,6 +246,7 @@ def lose_a_node(site: Site) -> None:
     site.wait_until_healthy()
     site.nodes[1].run("systemctl stop accord; rm -r /var/lib/accord/node-1")
     wait_for_series(alert)
+    wait_for_series('ALERTS{alertname="AccordDegraded", code="node-down"}')
     site.admin.run('accord send "My app" general "During the outage"')
     site.nodes[1].run(block("recovery", "Rejoining a node"))
     site.wait_until_healthy()

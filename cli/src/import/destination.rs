@@ -107,7 +107,7 @@ pub async fn assign_one(
             )));
         }
     };
-    if id == Some(section.id) {
+    if id == Some(section.id) || is_from_slack(&section.external_id) && section.name == name_or_id {
         return Ok(
             assign_all(nodes, server, sections, |it| it.id == section.id)
                 .await?
@@ -153,9 +153,10 @@ pub async fn assign_all(
         .collect();
     let by_slack_id: HashMap<_, _> = entries
         .iter()
+        .filter(|entry| is_from_slack(&entry.external_id))
         .filter_map(|entry| Some((entry.external_id.as_ref()?, entry.id)))
-        .filter(|(id, _)| id.starts_with(EXTERNAL_ID_PREFIX))
         .collect();
+    let from_slack: HashSet<Uuid> = by_slack_id.values().copied().collect();
     let assign = |section: &Section| {
         let imported = section
             .external_id
@@ -171,6 +172,9 @@ pub async fn assign_all(
             Some((1, ids)) if ids.len() == 1 && !section.private => Some(ids[0]),
             _ => None,
         };
+        // In Slack, a new channel can take the name of a renamed one.
+        let namesake =
+            namesake.filter(|id| !(is_from_slack(&section.external_id) && from_slack.contains(id)));
         Assignment {
             section: section.clone(),
             name: section.name.clone(),
@@ -182,6 +186,10 @@ pub async fn assign_all(
         .filter(|it| is_wanted(it))
         .map(assign)
         .collect())
+}
+
+fn is_from_slack(external_id: &Option<String>) -> bool {
+    matches!(external_id, Some(id) if id.starts_with(EXTERNAL_ID_PREFIX))
 }
 
 /// Fails if the name of a new channel is too short for the cluster. A node validates the name first, and then finds
@@ -237,7 +245,7 @@ pub async fn create(
             .filter(|_| name == section.name),
     };
     loop {
-        let request = Request::post(&path, &key, &creation);
+        let request = as_history(Request::post(&path, &key, &creation));
         match nodes.fetch::<Entry>(&request).await {
             Err(error) if is_refused(&error) && creation.external_id.take().is_some() => {
                 note(&format!("\"{name}\" does not get its external id: {error}"));

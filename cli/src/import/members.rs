@@ -75,7 +75,8 @@ impl Roles {
         if section.direct || self.members.is_empty() && self.grants.is_empty() {
             return Ok(Progress::Done);
         }
-        if bans.is_unfinished(section) || plan.is_prefix && !plan.pending.is_empty() {
+        let continues = plan.is_prefix && !plan.pending.is_empty();
+        if bans.is_unfinished(section) || continues && (is_new || !bans.is_permitted) {
             return Ok(Progress::Due);
         }
         let present = read(channel).await?;

@@ -150,7 +150,8 @@ async fn import_export(
             }
         }
     }
-    if options.file.is_none() {
+    // The remarks on the whole export may explain why a selected channel is empty.
+    if options.file.is_none() || pass.report.imported + pass.report.already_present == 0 {
         pass.report.remarks.merge(export.remarks);
     }
     let skipped = pass.report.remarks.count(Remark::DirectInUse);

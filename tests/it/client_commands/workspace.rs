@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::export::lines;
-use super::recovery::{as_admin, with_keys_and};
+use super::recovery::with_keys_and;
 use super::{accord, assert_ends, finish, stdout};
 use crate::support::{run, shared};
 
@@ -47,8 +47,22 @@ fn a_slack_workspace_arrives_once_with_its_threads_and_members() {
             !stdout(finish(&mut accord(strict, &["servers"]), "").await).contains("From Slack")
         );
 
-        let (cluster, _) = with_keys_and("[limits]\nname_chars_min = 1").await;
-        let typed = async |line: &str| stdout(as_admin(&cluster, line, "").await);
+        let secret = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&secret, "s".repeat(32)).unwrap();
+        let more = format!(
+            "hmac_secret_file = {:?}\n[limits]\nname_chars_min = 1",
+            secret.path()
+        );
+        let (cluster, _) = with_keys_and(&more).await;
+        let mut sign = accord(
+            &cluster,
+            &["token", "--user", "root", "--allow", "manage,impersonate"],
+        );
+        let token = stdout(finish(sign.arg("--config").arg(cluster.config_path(1)), "").await);
+        let typed = async |line: &str| {
+            let mut command = accord(&cluster, &Vec::from_iter(line.split(' ')));
+            stdout(finish(command.env("ACCORD_TOKEN", &token), "").await)
+        };
         let import = format!("import S {path} --keep-times");
         assert_eq!(
             typed(&import).await,
@@ -56,9 +70,23 @@ fn a_slack_workspace_arrives_once_with_its_threads_and_members() {
         );
         typed("settings S board --name b").await;
         write("board/2023-11-15.json", day(1, "<@U2>"));
+        write(
+            "groups.json",
+            json!([{ "id": "G1", "name": "board", "members": ["U1", "U3"] }]),
+        );
+        assert_eq!(
+            typed(&format!("import S board {path} --keep-times")).await,
+            "Imported 1 message; 1 already in the channel.\n"
+        );
+        fs::rename(root.path().join("qa"), root.path().join("old")).unwrap();
+        write(
+            "channels.json",
+            json!([{ "id": "C1", "name": "old" }, { "id": "C2", "name": "qa" }]),
+        );
+        write("qa/2023-11-16.json", day(2, "a namesake"));
         assert_eq!(
             typed(&import).await,
-            "Imported 1 message into 3 channels; 3 already in the channel.\n"
+            "Imported 1 message into 4 channels; 4 already in the channel.\n"
         );
 
         let all = lines(&typed("export S").await);
