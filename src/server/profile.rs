@@ -46,7 +46,7 @@ fn shared_settings(config: &Config, keys: &TrustedKeys) -> BTreeMap<String, u64>
     });
     let others = json!({
         "[auth]": access.auth.is_some(),
-        "the token secret (auth.hmac_secret_file)": keys.token_key_hashes(true),
+        "the set of token secrets": keys.token_key_hashes(true),
         "the keys in auth.public_key_file": keys.token_key_hashes(false),
         "[[api_key]]": Value::from_iter(api_keys),
         "[[agent]]": Value::from_iter(agents),
@@ -102,7 +102,7 @@ mod tests {
             ("/a'", "/copy'", ""),
             ("'x', 'y'", "'y', 'x'", ""),
             ("#", "leeway_ms = 10000\n[limits]\nsockets_max = 9", ""),
-            ("/a'", "/b'", "the token secret (auth.hmac_secret_file)"),
+            ("/a'", "/b'", "the set of token secrets"),
             ("'y'", "'z'", "auth.managers"),
             ("#", "[[agent]]\nname = 'a'\nkind = 'worker'", "[[agent]]"),
         ] {

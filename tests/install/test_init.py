@@ -70,7 +70,7 @@ def test_a_second_run_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_a_joining_node_gets_only_the_shared_secrets(tmp_path: Path) -> None:
-    run(program(), "init", "--hosts", "a,b,c", cwd=tmp_path)
+    run(program(), "init", "--hosts", "a,b,c", "--peer-port", 70, "--data-dir", "x", cwd=tmp_path)
     old, new = tmp_path / "cluster/a", tmp_path / "cluster/d"
     options = ["--config", "../a/cluster.toml", "--out", ".."]
     run(program(), "init", "--hosts", "d", "--join", 7, *options, cwd=old)
@@ -81,6 +81,8 @@ def test_a_joining_node_gets_only_the_shared_secrets(tmp_path: Path) -> None:
         "node-7.key",
     }
     assert all((old / name).read_text() == (new / name).read_text() for name in shared)
+    inherited = 'peer = "d:70"\ndata_dir = "${ACCORD_CONFIG_DIR}/x/node-7"'
+    assert inherited in (new / "cluster.toml").read_text()
     assert (new / "token.secret").stat().st_mode & 0o077 == 0
 
 

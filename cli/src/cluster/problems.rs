@@ -3,10 +3,17 @@
 use super::view::Problem;
 use super::view::View;
 
-pub fn merge<'a>(views: impl Iterator<Item = &'a View>) -> Vec<Problem> {
+/// Takes the view of each node that has answered, and whether that node is ready.
+pub fn merge(answers: &[(&View, bool)]) -> Vec<Problem> {
     let mut merged: Vec<Problem> = Vec::new();
-    for view in views {
+    for (view, is_ready) in answers {
         let mut problems = of_view(view);
+        // A node that answers is not down. If either end of the lost link is not ready, it reports the cause itself.
+        problems.retain(|problem| {
+            let subject = answers.iter().find(|it| Some(it.0.node) == problem.node);
+            problem.code.as_deref() != Some("node-down")
+                || subject.is_none_or(|it| it.1 && *is_ready)
+        });
         // One node can have two problems of a kind, so only the reports of other nodes count as repetitions.
         problems.retain(|new| !merged.iter().any(|known| is_same(known, new)));
         merged.extend(problems);
@@ -69,13 +76,18 @@ mod tests {
                     of("node-down", Some(4), "node 4 went down later"),
                     of("certificate", Some(2), "this node's port"),
                     of("certificate", Some(2), "another port"),
+                    of("node-down", Some(3), "node 3 is down"),
                     paused
                 ]),
             ),
             view(3, Value::Null),
         ];
         assert_eq!(
-            Vec::from_iter(merge(views.iter()).into_iter().map(|it| it.message)),
+            Vec::from_iter(
+                merge(&views.each_ref().map(|it| (it, it.node != 3)))
+                    .into_iter()
+                    .map(|it| it.message)
+            ),
             [
                 "node 4 is down",
                 "paused",

@@ -88,6 +88,7 @@ async fn show(nodes: &Nodes, output: Output, body: fn(&Report<'_>) -> String) ->
             groups: own.map(|answer| answer.view.groups),
         }
     });
+    let views = answers.iter().map(|it| (&it.view, it.not_ready.is_none()));
     let report = Report {
         cluster: &best.cluster,
         health,
@@ -97,7 +98,7 @@ async fn show(nodes: &Nodes, output: Output, body: fn(&Report<'_>) -> String) ->
         scrubs: best.scrubs,
         nodes: rows.collect(),
         problems,
-        problem_details: super::problems::merge(answers.iter().map(|it| &it.view)),
+        problem_details: super::problems::merge(&Vec::from_iter(views)),
     };
     let printed = output.print(&report, || report.to_text(&body(&report)));
     verdict.and(printed)

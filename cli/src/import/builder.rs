@@ -138,7 +138,9 @@ impl<'a> Builder<'a> {
     pub fn finish(mut self) -> Result<Contents, Error> {
         self.separate_namesakes();
         let is_slack = self.slack.convert(&mut self.contents);
-        let Contents { records, remarks } = &mut self.contents;
+        let Contents {
+            records, remarks, ..
+        } = &mut self.contents;
         order::arrange(records, is_slack, remarks);
         fit_app_records(records, remarks);
         time::check_order(records)?;
@@ -147,7 +149,9 @@ impl<'a> Builder<'a> {
     }
 
     fn separate_namesakes(&mut self) {
-        let Contents { records, remarks } = &mut self.contents;
+        let Contents {
+            records, remarks, ..
+        } = &mut self.contents;
         let name = |(index, id): &(usize, String)| (id.clone(), records[*index].username.clone());
         let mut names: HashMap<_, _> = self.telegram_authors.iter().map(name).collect();
         let renamed = slack::separate_namesakes(&mut names);

@@ -347,6 +347,14 @@ impl Assignment {
         Ok(channel)
     }
 
+    /// Whether an import of the same Slack channel has created the destination.
+    pub async fn mirrors_slack(&self, channel: &Channel<'_>) -> Result<bool, Error> {
+        let id = &self.section.external_id;
+        Ok(is_from_slack(id)
+            && (self.section.direct
+                || Entry::read(channel.nodes, &channel.path).await?.external_id == *id))
+    }
+
     /// Fails if the cluster is too old for a private channel. It would create a public one instead.
     pub async fn check_support(&self, nodes: &Nodes) -> Result<(), Error> {
         if !self.section.private || self.existing.is_some() {

@@ -281,7 +281,9 @@ impl Loader for Reader {
                 _ => break,
             }
         }
-        let Contents { records, remarks } = &mut contents;
+        let Contents {
+            records, remarks, ..
+        } = &mut contents;
         for (record, count) in records.iter().zip(counts) {
             if record
                 .reactions

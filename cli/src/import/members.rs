@@ -95,6 +95,12 @@ impl Roles {
         })
     }
 
+    /// Returns whether the channel has a member who is not among the exported ones.
+    pub async fn omit_a_member(&self, channel: &Channel<'_>) -> Result<bool, Error> {
+        let listed = self.members.iter().map(|it| it.username.clone()).collect();
+        Ok(!read(channel).await?.is_subset(&listed))
+    }
+
     /// Returns whether the destination lacks the grant of a user who is not a member.
     pub async fn lack_grants(&self, nodes: &Nodes, path: &str) -> Result<bool, Error> {
         let present = rules::read(nodes, path, "grants").await?;

@@ -168,6 +168,12 @@ impl<'a> Pass<'a> {
             self.report_restrictions(&channel.path, section, &roles, &bans)
                 .await?;
         }
+        if assignment.mirrors_slack(&channel).await? {
+            contents.is_matched_by_time = self.options.keep_times && self.options.after.is_none();
+            if section.private && !section.direct && roles.omit_a_member(&channel).await? {
+                self.remark(Remark::SlackMembers, section);
+            }
+        }
         let plan = Plan::new(&channel, &mut contents, self.options.after).await?;
         if section.direct && is_one_of_several && plan.check_unused().is_err() {
             self.remark(Remark::DirectInUse, section);

@@ -38,6 +38,7 @@ pub struct Plan<'a> {
     remarks: &'a mut Remarks,
     /// The seq after which the import begins.
     base: u64,
+    is_matched_by_time: bool,
     /// For each record, its message once that is in the channel or has expired.
     stored: Vec<Option<Stored>>,
 }
@@ -66,6 +67,7 @@ impl<'a> Plan<'a> {
             unfinished: Vec::new(),
             remarks: &mut contents.remarks,
             base: after.unwrap_or(0),
+            is_matched_by_time: contents.is_matched_by_time,
             stored: vec![None; contents.records.len()],
         };
         check_after(plan.base, head)?;
@@ -76,7 +78,9 @@ impl<'a> Plan<'a> {
         };
         messages.retain(|message| message.timestamp >= cutoff_ms);
         plan.skip_expired(&messages, cutoff_ms);
-        plan.find_present(&messages);
+        if !(plan.is_matched_by_time && plan.find_by_time(&messages)) {
+            plan.find_present(&messages);
+        }
         plan.is_prefix &= plan.base == 0;
         let all = 0..plan.records.len();
         plan.pending = all.filter(|index| plan.stored[*index].is_none()).collect();
@@ -115,7 +119,9 @@ impl<'a> Plan<'a> {
         }
         // Every run derives the same key, because a post of an interrupted run may still be in flight.
         let digest = HEXLOWER.encode(&Sha256::digest(&record.message)[..8]);
-        let key = format!("import-{}-{index}-{digest}", self.base);
+        // The export of a later period begins at index 0 again.
+        let time = record.timestamp.filter(|_| self.is_matched_by_time);
+        let key = format!("import-{}-{index}-{digest}", time.unwrap_or(self.base));
         Some(record.mark(channel.post_request(&key, &post)))
     }
 
@@ -189,6 +195,36 @@ impl<'a> Plan<'a> {
             self.stored[index] = Some(Stored { id: None, seq });
             self.remarks.add(Remark::Expired, record.location);
         }
+    }
+
+    /// Finds the records that an earlier export had, although they may have been edited since. Returns false, and changes
+    /// nothing, if a missing record is older than the channel's newest message.
+    fn find_by_time(&mut self, messages: &[Message]) -> bool {
+        let records = &self.records[self.expired..];
+        let (mut rest, mut found, mut deleted) =
+            (messages.iter().peekable(), Vec::new(), Vec::new());
+        for record in records {
+            while let Some(older) = rest.next_if(|it| Some(it.timestamp) < record.timestamp) {
+                let is_deleted = !found.is_empty() && older.field("deleted") != true;
+                deleted.extend(is_deleted.then_some(record.location));
+            }
+            match rest.next() {
+                Some(message) if Some(message.timestamp) == record.timestamp => found.push(message),
+                Some(_) => return false,
+                None => break,
+            }
+        }
+        for ((index, record), message) in (self.expired..).zip(records).zip(found) {
+            self.store(index, message);
+            let stored = fingerprint(&message.username, present::posted_text(message));
+            if !record.is_streamed() && stored != fingerprint(&record.username, &record.message) {
+                self.remarks.add(Remark::SlackEdited, record.location);
+            }
+        }
+        for location in deleted {
+            self.remarks.add(Remark::SlackDeleted, location);
+        }
+        true
     }
 
     /// Finds the records that are in the channel. Each message matches at most one record, so repeated texts are

@@ -73,6 +73,8 @@ pub struct Location {
 pub struct Contents {
     pub records: Vec<Record>,
     pub remarks: Remarks,
+    /// Whether the destination came from the same Slack channel, so that a time identifies a message.
+    pub is_matched_by_time: bool,
 }
 
 impl Record {

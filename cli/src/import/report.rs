@@ -50,6 +50,9 @@ pub enum Remark {
     SlackRoot,
     SlackBroadcast,
     SlackExternal,
+    SlackEdited,
+    SlackDeleted,
+    SlackMembers,
     Archived,
     DirectAsPrivate,
     OtherFile,
@@ -112,6 +115,15 @@ impl Remark {
             }
             Remark::Command => {
                 "the text looks like a command and gets a leading space, so that it calls no agent"
+            }
+            Remark::SlackEdited => {
+                "the message has changed since an earlier import, and keeps its stored form"
+            }
+            Remark::SlackDeleted => {
+                "the channel has a message before this one that the export lacks; it stays"
+            }
+            Remark::SlackMembers => {
+                "the private channel has members whom the export does not list; they keep their access"
             }
             Remark::Attachments => "the attachments are skipped",
             Remark::Reactions => {

@@ -1,5 +1,6 @@
 //! Converts Slack's markup and user ids into the text and the names that people saw.
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::collections::HashSet;
@@ -27,6 +28,8 @@ pub struct Directory {
     /// The users whose names have their ids appended.
     pub namesakes: HashSet<String>,
     pub public_channels: HashMap<String, String>,
+    /// The values of `users`.
+    pub names: OnceCell<HashSet<String>>,
 }
 
 #[derive(Default)]
@@ -120,6 +123,10 @@ impl Converter {
             let id = source.user.unwrap_or_default();
             if let Some(name) = self.user(&id) {
                 record.username.clone_from(name);
+            } else if id.is_empty() && self.directory.has_name(&record.username) {
+                // A bot can post under any name.
+                append_id(&mut record.username, "bot");
+                contents.remarks.add(Remark::SlackNamesake, record.location);
             }
             let mut mentions = record.message.split("<@").skip(1);
             let is_nameless = |rest: &str| {
@@ -165,6 +172,11 @@ impl Converter {
 }
 
 impl Directory {
+    fn has_name(&self, name: &str) -> bool {
+        let names = || self.users.values().cloned().collect();
+        self.names.get_or_init(names).contains(name)
+    }
+
     fn mentioned_in(&self, markup: &str) -> Vec<String> {
         let user = |rest: &str| self.users.get(rest.split_once(['>', '|'])?.0);
         let names: BTreeSet<_> = markup.split("<@").skip(1).filter_map(user).collect();

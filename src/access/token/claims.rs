@@ -104,7 +104,11 @@ fn validate_times(
             });
         }
     }
-    Ok(until_ms)
+    let issued_ms = claims.get("iat").and_then(|it| millis(it).ok());
+    match auth.token_lifetime_max_ms.and(issued_ms) {
+        Some(issued_ms) if MISREAD_MS.contains(&issued_ms) => Err(TokenError::Milliseconds),
+        _ => Ok(until_ms),
+    }
 }
 
 /// Converts a JWT time, which is in seconds and may be fractional. The cast saturates.

@@ -68,7 +68,9 @@ pub enum TokenError {
     RequiredClaim,
     #[error("the token's username is an email address, and email_verified is false")]
     UnverifiedEmail,
-    #[error("the token's auth.username_claim is missing, empty, too long or not a string")]
+    #[error(
+        "the token's sub, or its auth.username_claim, is missing, empty, too long or not a string"
+    )]
     Username,
     #[error("the token's user is named like an API key or an agent, and auth.reserve_names is set")]
     ReservedName,

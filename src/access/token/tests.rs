@@ -143,14 +143,16 @@ fn a_distant_time_is_refused_with_its_cause() {
         token_lifetime_max_ms: Some(600_000),
         ..auth(&[Algorithm::HS256])
     };
-    for (nbf, exp, error) in [
-        (NOW_S, NOW_S + 610, None),
-        (NOW_S, NOW_S + 611, Some(TokenError::Lifetime)),
-        (NOW_S, u64::MAX, Some(TokenError::Lifetime)),
-        (NOW_S, NOW_S * 1_000, Some(TokenError::Milliseconds)),
-        (NOW_S * 1_000, NOW_S + 1, Some(TokenError::Milliseconds)),
+    for (name, time, error) in [
+        ("exp", NOW_S + 610, None),
+        ("exp", NOW_S + 611, Some(TokenError::Lifetime)),
+        ("exp", u64::MAX, Some(TokenError::Lifetime)),
+        ("exp", NOW_S * 1_000, Some(TokenError::Milliseconds)),
+        ("nbf", NOW_S * 1_000, Some(TokenError::Milliseconds)),
+        ("iat", NOW_S * 1_000, Some(TokenError::Milliseconds)),
     ] {
-        let claims = json!({ "sub": "ada", "nbf": nbf, "exp": exp });
+        let mut claims = json!({ "sub": "ada", "exp": NOW_S + 1 });
+        claims[name] = time.into();
         let result = claims::validate(claims.as_object().unwrap(), &auth, NOW_S * 1_000);
         assert_eq!(result.err(), error, "{claims}");
     }

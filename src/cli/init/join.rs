@@ -18,6 +18,7 @@ use crate::cli::credentials::PUBLIC;
 use crate::cli::credentials::cert;
 use crate::config::Config;
 use crate::config::node::NodeConfig;
+use crate::config::node::host_of;
 use crate::config::read;
 
 /// Writes the folder of node `id`, and adds the node to `source`, the configuration in a member's folder.
@@ -33,11 +34,13 @@ pub fn run(options: &Options, id: u64, source: &Path) -> Result<(), Box<dyn Erro
     }
     let mut text = read(source)?;
     if Config::parse_common(&text, source)?.node(id).is_none() {
-        text += &machines::node_section(options, id, host);
+        let file: toml::Table = text.parse()?;
+        let member = file.get("node").and_then(|nodes| nodes.get(0));
+        text += &machines::node_section(options, id, host, member);
     }
     let config = Config::parse_common(&text, source)?;
     let node = config.node(id).expect("the text has the node's section");
-    if node.api != host.with_port(options.api_port) {
+    if host_of(&node.api) != host_of(&host.with_port(0)) {
         return Err(format!(
             "{} already has node {id}, at {}",
             source.display(),

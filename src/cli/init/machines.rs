@@ -80,21 +80,16 @@ pub struct Options {
     /// The cluster's name
     #[arg(long, requires = "hosts", default_value = "accord")]
     name: String,
-    /// Port for clients, on every machine
-    #[arg(long, requires = "hosts", value_name = "PORT", default_value_t = 8081)]
-    pub api_port: u16,
-    /// Port for the other nodes, on every machine
-    #[arg(long, requires = "hosts", value_name = "PORT", default_value_t = 9081)]
-    peer_port: u16,
+    /// Port for clients, on every machine [default: 8081, or with --join the member's]
+    #[arg(long, requires = "hosts", value_name = "PORT")]
+    api_port: Option<u16>,
+    /// Port for the other nodes, on every machine [default: 9081, or with --join the member's]
+    #[arg(long, requires = "hosts", value_name = "PORT")]
+    peer_port: Option<u16>,
     /// Directory on each machine in which node N keeps its data, as node-N. A relative path starts at the
-    /// machine's folder
-    #[arg(
-        long,
-        requires = "hosts",
-        value_name = "DIR",
-        default_value = "/var/lib/accord"
-    )]
-    data_dir: String,
+    /// machine's folder [default: /var/lib/accord, or with --join the member's]
+    #[arg(long, requires = "hosts", value_name = "DIR")]
+    data_dir: Option<String>,
 }
 
 pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
@@ -148,20 +143,31 @@ fn configuration(options: &Options) -> String {
         toml::Value::from(options.name.as_str())
     );
     for (id, host) in (1..).zip(&options.hosts) {
-        text += &node_section(options, id, host);
+        text += &node_section(options, id, host, None);
     }
     text + ACCESS
 }
 
-pub fn node_section(options: &Options, id: u64, host: &Host) -> String {
-    let data = match options.data_dir.starts_with(['/', '~', '$']) {
-        true => PathBuf::from(&options.data_dir),
-        false => Path::new(&format!("${{{}}}", path::CONFIG_DIR)).join(&options.data_dir),
+/// Returns a node's section. Settings without a flag come from `member`, another section as the file has it.
+pub fn node_section(
+    options: &Options,
+    id: u64,
+    host: &Host,
+    member: Option<&toml::Value>,
+) -> String {
+    let written = |key: &str| member?.get(key)?.as_str();
+    let address = |flag: Option<u16>, key, default| {
+        let inherited = || written(key)?.rsplit_once(':')?.1.parse().ok();
+        host.with_port(flag.or_else(inherited).unwrap_or(default))
     };
-    let (api, peer) = (
-        host.with_port(options.api_port),
-        host.with_port(options.peer_port),
-    );
+    let api = address(options.api_port, "api", 8081);
+    let peer = address(options.peer_port, "peer", 9081);
+    let inherited = written("data_dir").map(|it| it.rsplit_once("/node-").map_or(it, |it| it.0));
+    let data = options.data_dir.as_deref().or(inherited);
+    let data = match data.unwrap_or("/var/lib/accord") {
+        data if data.starts_with(['/', '~', '$']) => PathBuf::from(data),
+        data => Path::new(&format!("${{{}}}", path::CONFIG_DIR)).join(data),
+    };
     let mut text = format!("\n[[node]]\nid = {id}\napi = \"{api}\"\n");
     if let Some(address) = suggested_api_listen(&api) {
         text += &format!("api_listen = \"{address}\"\n");

@@ -131,7 +131,7 @@ fn the_peers_report_a_node_with_another_secret() {
         it.reload("/secret'", "/other'").await;
         status_becomes(
             6,
-            "(auth.hmac_secret_file): one value on node 1; another on nodes 2 and 3",
+            "token secrets: one value on node 1; another on nodes 2 and 3",
         )
         .await;
         let counted = wait_until("the metric", SOON, || async {

@@ -83,10 +83,15 @@ fn a_slack_workspace_arrives_once_with_its_threads_and_members() {
             "channels.json",
             json!([{ "id": "C1", "name": "old" }, { "id": "C2", "name": "qa" }]),
         );
-        write("qa/2023-11-16.json", day(2, "a namesake"));
+        write("old/2023-11-14.json", day(0, "edited"));
+        let bot =
+            json!([{ "ts": "1700000002.000100", "username": "ada", "bot_id": "B1", "text": "hi" }]);
+        write("qa/2023-11-16.json", bot);
+        // An export of a later period, in which a text repeats.
+        write("D1/2023-11-14.json", day(3, "root"));
         assert_eq!(
             typed(&import).await,
-            "Imported 1 message into 4 channels; 4 already in the channel.\n"
+            "Imported 2 messages into 4 channels; 3 already in the channel.\n"
         );
 
         let all = lines(&typed("export S").await);
@@ -101,6 +106,7 @@ fn a_slack_workspace_arrives_once_with_its_threads_and_members() {
         assert!(select("channel", &["users"]).contains(&json!([["ada", "bo"]])));
         let messages = select("message", &["message", "thread", "mentions"]);
         assert!(messages.contains(&json!(["@bo", 1, ["bo"]])), "{all:?}");
+        assert!(select("message", &["username"]).contains(&json!(["ada-bot"])));
         let mut members = lines(&typed("export S b").await);
         members.retain(|line| line["type"] == "member");
         assert_eq!((members.len(), &members[0]["username"]), (1, &json!("ada")));

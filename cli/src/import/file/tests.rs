@@ -33,7 +33,9 @@ fn load(bytes: &[u8], keeps_times: bool) -> Result<Contents, Error> {
 /// Compares the texts in order, each with `>` and its parent's text, and the remarks.
 #[track_caller]
 fn check(file: &str, expected: &str, expected_remarks: &[Remark]) {
-    let Contents { records, remarks } = load(file.as_bytes(), false).unwrap();
+    let Contents {
+        records, remarks, ..
+    } = load(file.as_bytes(), false).unwrap();
     let texts = records
         .iter()
         .map(|record| match record.parent.or(record.root) {

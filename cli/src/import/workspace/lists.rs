@@ -68,7 +68,7 @@ pub fn read_users(
     let directory = Directory {
         users,
         namesakes,
-        public_channels: HashMap::new(),
+        ..Directory::default()
     };
     Ok((directory, deactivated))
 }

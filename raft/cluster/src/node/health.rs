@@ -45,6 +45,10 @@ pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec
     let (ctx, own) = (&services.ctx, services.ctx.node());
     let mut problems =
         Vec::from_iter(not_ready.map(|why| code_of(why).of_node(own, why.to_string())));
+    if matches!(not_ready, Some(NotReady::Emptied(_))) {
+        // The peers refuse this node, so it knows nothing about them.
+        return problems;
+    }
     let channels = channels_by_node(services);
     let held_by = |node| channels.iter().find(|it| it.0 == node).map_or(0, |it| it.1);
     let peers = ctx.peers();

@@ -65,7 +65,7 @@ macro_rules! codes {
 
 codes! {
     NotReady "not-ready": "Send clients to other nodes. If this lasts, read the log of node {node}.",
-    NodeDown "node-down": "Stop no other node. Start node {node}, or check its log and its peer port. If it is gone for good, run `accord cluster remove {node}`.",
+    NodeDown "node-down": "Stop no other node. Start node {node}, or check its log and its peer port. If its disk or machine is lost, see docs/operate/recovery.md.",
     NodeUnreached "node-unreached": "Let all nodes connect to the peer port of node {node}.",
     NodeEmptied "node-emptied": "Mount the disk of node {node} and restart it. If the disk is lost, run `accord rejoin --config FILE --node {node}` on its machine, as the node's user.",
     NodeRecovering "node-recovering": "Keep all other nodes running until node {node} has copied its data.",
@@ -90,7 +90,7 @@ codes! {
     ReplicationMismatch "replication-mismatch": "Run `accord cluster rebalance`.",
     MovesStuck "moves-stuck": "`accord cluster moves` lists the moves and their obstacles.",
     RestorePaused "restore-paused": "Check the restored data, and then run `accord cluster resume`.",
-    SettingsDiffer "settings-differ": "Give all nodes the same cluster.toml and secrets. Restart the changed nodes, one at a time.",
+    SettingsDiffer "settings-differ": "Give all nodes the same cluster.toml and secrets. Reload the changed nodes, and restart those that then ask for it.",
     ReloadFailed "reload-failed": "Fix what `accord check` reports on node {node}, and reload it.",
     RestartNeeded "restart-needed": "Restart node {node}.",
     ProviderUnreachable "provider-unreachable": "Check auth.jwks_url, and that node {node} can connect to it.",
