@@ -141,12 +141,13 @@ def test_the_pods_form_a_cluster_that_survives_the_loss_of_volumes(tmp_path: Pat
         listed = run(program(), "backup", "list", kubelet.claim("accord-backups") / "accord")
         assert "incremental" in listed
 
-        # A changed Secret reaches the running node through its links.
+        # A changed Secret reaches the running nodes through their links.
         (folder / "token.secret").unlink()
         old = chat
         chat = client_with(run(program(), "token", "--user=ada", "--allow=manage", cwd=folder))
         kubelet.apply()
-        processes[PODS[0]].send_signal(signal.SIGHUP)
+        for process in processes.values():
+            process.send_signal(signal.SIGHUP)
         chat.wait_until_healthy()
         assert attempt(*old.accord, "servers", env=old.env).returncode == 4
 
