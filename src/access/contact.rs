@@ -63,7 +63,7 @@ impl Contact {
             tokio::select! {
                 () = &mut beat => {
                     beat.as_mut().reset(node.next_beat());
-                    if node.has_private_channels() == Ok(true) {
+                    if node.has_private_channels() != Ok(false) {
                         reads.push(timeout(STALE_AFTER, self.catch_up(node)));
                     }
                 }

@@ -187,7 +187,7 @@ impl Access {
             }
         };
         let expel = || {
-            if self.node.has_private_channels() == Ok(true) {
+            if self.node.has_private_channels() != Ok(false) {
                 self.changes.notify_all();
             }
         };

@@ -8,6 +8,7 @@ use accord_raft::JobAction;
 use accord_raft::JobTicket;
 use accord_raft::Node;
 use accord_raft::Permit;
+use accord_raft::ReadError;
 use accord_raft::machine::channel::Outcome;
 use accord_raft::machine::channel::Terms;
 use bytes::Bytes;
@@ -56,7 +57,7 @@ impl Agents {
         // The deadline in the log is not earlier than this.
         let expires_ms = node.now_ms() + terms.lease_ms;
         let held = node.claim_for_worker(ticket, terms).await.ok()?;
-        if is_silenced(node, &held) {
+        if is_silenced(node, &held).ok()? {
             let _ = node.cancel_job(&held.channel, ticket.job).await;
             return None;
         }
@@ -118,11 +119,12 @@ impl Agents {
 pub const CLAIM_WAIT_MIN: Duration = Duration::from_millis(200);
 
 /// Returns whether a ban should have cancelled the job: one of its agent, or of an asker whose job has waited.
-pub fn is_silenced(node: &Node, held: &HeldJob) -> bool {
-    let (job, is_banned) = (&held.detail, |name| {
-        node.is_banned(name, &held.channel) == Ok(true)
-    });
-    is_banned(&job.agent) || job.work.waits > 0 && is_banned(&job.username)
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn is_silenced(node: &Node, held: &HeldJob) -> Result<bool, ReadError> {
+    let (job, is_banned) = (&held.detail, |name| node.is_banned(name, &held.channel));
+    Ok(is_banned(&job.agent)? || job.work.waits > 0 && is_banned(&job.username)?)
 }
 
 async fn read_request(

@@ -346,7 +346,7 @@ impl Shared {
             .agents
             .find_in(node, channel.server, job.agent.as_str()))
         .ok()?;
-        let verdict = verdict::of(node, channel, job, agent.as_ref());
+        let verdict = verdict::of(node, channel, job, agent.as_ref()).ok()?;
         Some((agent, verdict))
     }
 

@@ -34,6 +34,7 @@ use crate::protocol::path::JobIds;
 use crate::protocol::problem::Kind;
 use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
+use crate::protocol::problem::Subject;
 
 const LEASE_LOST: Kind = Kind::new(
     "lease-lost",
@@ -106,7 +107,8 @@ pub async fn held_job(app: &App, ids: JobIds, lease: Lease) -> Result<HeldJob, P
         Err(_) => Err(WriteError::NoLeader.into()),
     };
     let held = found.map_err(problem_of)?;
-    if claim::is_silenced(&app.node, &held) {
+    let is_silenced = claim::is_silenced(&app.node, &held);
+    if is_silenced.map_err(|error| Problem::of_read(error, Subject::Channel))? {
         let _ = app.node.cancel_job(&held.channel, ids.job).await;
         return Err(lease_lost());
     }

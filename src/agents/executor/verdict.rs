@@ -4,6 +4,7 @@ use accord_raft::Channel;
 use accord_raft::Job;
 use accord_raft::JobState;
 use accord_raft::Node;
+use accord_raft::ReadError;
 
 use super::reach::give_up;
 use crate::agents::Defined;
@@ -18,20 +19,26 @@ pub(super) enum Verdict {
     Fail(Failure),
 }
 
+/// # Errors
+/// If the directory cannot be read.
 pub(super) fn of(
     node: &Node,
     channel: &Channel,
     job: &Job,
     agent: Option<&Defined<'_>>,
-) -> Verdict {
+) -> Result<Verdict, ReadError> {
+    let has_waited = job.work.as_deref().is_some_and(|it| it.waits > 0);
+    let is_cancelled = node.is_banned(job.agent.as_str(), channel)?
+        || has_waited && node.is_banned(&job.username, channel)?
+        || node.has_removal_ended(channel.server, job)?;
+    Ok(match is_cancelled {
+        true => Verdict::Cancel,
+        false => of_permitted(node, job, agent),
+    })
+}
+
+fn of_permitted(node: &Node, job: &Job, agent: Option<&Defined<'_>>) -> Verdict {
     let work = job.work.as_deref();
-    let is_banned = |name| node.is_banned(name, channel) == Ok(true);
-    if is_banned(job.agent.as_str())
-        || work.is_some_and(|it| it.waits > 0) && is_banned(&job.username)
-        || node.has_removal_ended(channel.server, job) == Ok(true)
-    {
-        return Verdict::Cancel;
-    }
     if work.is_some_and(|work| work.is_orphan) {
         return Verdict::Fail(Failure::new(
             FailureKind::Changed,

@@ -23,6 +23,7 @@ use accord_machine::channel::JobRow;
 use accord_machine::channel::ScheduledRow;
 use accord_machine::channel::Stage;
 use accord_machine::channel::Unschedule;
+use accord_machine::directory;
 use accord_machine::directory::PEOPLE_LEVEL;
 use accord_machine::directory::cancellations;
 use accord_machine::directory::rules;
@@ -237,16 +238,21 @@ async fn deliver(
             return Ok(delivered);
         }
         // The grant may be so new that this node has not applied it.
-        let lacks_grant =
-            |row: &ScheduledRow| row.needs_grant && has_author_lost_access(groups, group, row);
+        let lacks_grant = |row: &ScheduledRow| {
+            row.needs_grant && has_author_lost_access(groups, group, row) != Ok(false)
+        };
         if may_have_missed_removals(groups) || due.iter().any(|(_, row)| lacks_grant(row)) {
             groups.directory().is_caught_up().await?;
         }
+        let dropped = due
+            .iter()
+            .map(|(_, row)| has_author_lost_access(groups, group, row));
+        let dropped = dropped.collect::<Result<Vec<_>, _>>()?;
         group.touch();
         let submitted: Vec<_> = due
             .iter()
-            .map(|(id, row)| {
-                let is_dropped = has_author_lost_access(groups, group, row);
+            .zip(dropped)
+            .map(|((id, row), is_dropped)| {
                 (
                     is_dropped,
                     group.lane().submit(delivery_command(*id, row, is_dropped)),
@@ -318,16 +324,22 @@ fn may_have_missed_removals(groups: &Groups) -> bool {
 
 /// Whether a message's author is banned, blocked or removed, or has lost the grant that the message needs. The channel's state
 /// machine knows only the channel's own bans, and none that admits an import.
-fn has_author_lost_access(groups: &Groups, group: &Group, row: &ScheduledRow) -> bool {
+fn has_author_lost_access(
+    groups: &Groups,
+    group: &Group,
+    row: &ScheduledRow,
+) -> Result<bool, ReadError> {
+    let rows = group.ctx.directory_rows();
     let Some(channel) = group.record() else {
-        return false;
+        // The channel is gone, unless its row is unreadable.
+        let found = directory::channel_of_group(&rows, group.id.0);
+        return found.map(|_| false).map_err(storage_error);
     };
-    let (rows, own) = (group.ctx.directory_rows(), channel.object().scope());
-    let (Ok(found), Ok(Some(visibility))) = (
-        rules::in_scope(&rows, &row.username, own),
-        visibility::of(&rows, &channel.server, &channel.id),
-    ) else {
-        return false;
+    let own = channel.object().scope();
+    let found = rules::in_scope(&rows, &row.username, own).map_err(storage_error)?;
+    let visibility = visibility::of(&rows, &channel.server, &channel.id);
+    let Some(visibility) = visibility.map_err(storage_error)? else {
+        return Ok(false);
     };
     let is_wider = |scope| scope == Scope::All || scope == Scope::Server(channel.server);
     let inherited = match visibility {
@@ -339,14 +351,14 @@ fn has_author_lost_access(groups: &Groups, group: &Group, row: &ScheduledRow) ->
         true => rule.rights & (rules::WRITE | rules::MANAGE) != 0,
         false => is_wider(rule.scope) && rule.rights & inherited != 0,
     };
-    found
+    Ok(found
         .iter()
         .any(|rule| rule.is_banned && (rule.scope == own || is_wider(rule.scope)))
         || cancellations::includes(&rows, channel.server, &row.username, row.created_ms)
-            .unwrap_or(false)
+            .map_err(storage_error)?
         || row.needs_grant && !found.iter().any(allows_writing)
         || visibility == Visibility::Direct
-            && groups.is_blocked_in(&row.username, (channel.server, channel.id)) == Ok(true)
+            && groups.is_blocked_in(&row.username, (channel.server, channel.id))?)
 }
 
 /// Returns the command that delivers a due message, or that drops it.
