@@ -20,8 +20,8 @@ spec:
       automountServiceAccountToken: false
       # The variables for a service named accord would begin with ACCORD_, like the node's own settings.
       enableServiceLinks: false
-      # Covers the preStop hook, and the five seconds in which a node stops.
-      terminationGracePeriodSeconds: 30
+      # The longest wait of the preStop hook. Raise it if a node needs longer to catch up.
+      terminationGracePeriodSeconds: 600
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -53,21 +53,32 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
+            terminationGracePeriodSeconds: 30
           # This must not be /readyz: a restart does not bring a majority back.
           livenessProbe:
             httpGet: { scheme: HTTPS, port: api, path: /livez }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
+            terminationGracePeriodSeconds: 30
           readinessProbe:
             httpGet: { scheme: HTTPS, port: api, path: /readyz }
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
-            # The service needs a moment to stop sending new connections.
+            # A ready pod may still be catching up, so the next one waits before it stops. The service also needs a
+            # moment to stop sending new connections.
             preStop:
-              sleep: { seconds: 5 }
+              exec:
+                command:
+                  - accord
+                  - cluster
+                  - stoppable
+                  - --wait
+                  - --at-least=5s
+                  - --urls=https://127.0.0.1:8081
+                  - --ca-file=/etc/accord/ca.pem
           resources:
             requests: { cpu: "1", memory: 2Gi }
             limits: { memory: 2Gi }

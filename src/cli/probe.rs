@@ -77,6 +77,11 @@ impl Probe {
         self.send(Method::GET, api, path, REQUEST_TIMEOUT).await
     }
 
+    /// Works like [`Probe::get`], for a request that waits for other nodes.
+    pub async fn get_slow(&self, api: &str, path: &str) -> io::Result<(u16, Bytes)> {
+        self.send(Method::GET, api, path, WRITE_TIMEOUT).await
+    }
+
     /// Works like [`Probe::get`], for a write without a body.
     pub async fn post(&self, api: &str, path: &str) -> io::Result<(u16, Bytes)> {
         self.send(Method::POST, api, path, WRITE_TIMEOUT).await

@@ -15,7 +15,7 @@ use crate::protocol::problem::Problem;
 use crate::protocol::problem::RetryAdvice;
 use crate::protocol::problem::capitalised;
 
-const UNKNOWN_NODE: Kind = Kind::new("unknown-node", StatusCode::NOT_FOUND, "No such node");
+pub const UNKNOWN_NODE: Kind = Kind::new("unknown-node", StatusCode::NOT_FOUND, "No such node");
 pub const IMPOSSIBLE_CHANGE: Kind = Kind::new(
     "impossible-change",
     StatusCode::CONFLICT,

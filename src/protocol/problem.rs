@@ -79,6 +79,8 @@ pub enum Number {
     Oldest(u64),
     /// The index of the next append.
     Expected(u64),
+    /// The groups that would lack a majority without a node.
+    Groups(u64),
 }
 
 /// A type of problem. Its name is part of the API. The types here are general; an operation declares the types

@@ -91,8 +91,9 @@ fn explain_delay(disk: &EmptyDisk) {
     match disk {
         EmptyDisk::MayRejoin => {}
         EmptyDisk::Unconfirmed(nodes) => tracing::warn!(
-            "cluster.auto_rejoin waits for {}: a majority must have kept its data, and have no link to another \
-             process of this node. If a majority of the disks is lost, see \"Recovering from quorum loss\" in \
+            "cluster.auto_rejoin waits for {}: a majority must have kept its data and have no link to another \
+             process of this node, and every channel needs a majority of complete replicas elsewhere. If this node's \
+             disk is not mounted, mount it and restart the node. If a majority of the disks is lost, see \"Recovering from quorum loss\" in \
              docs/operate/recovery.md",
             accord_raft::nodes_named(nodes)
         ),

@@ -71,6 +71,7 @@ pub fn all(app: &Arc<App>) -> Router<Arc<App>> {
         .add(Method::GET, "/api/web", Need::Nothing, web::site::show, &[])
         .add(Method::GET, "/livez", Need::Nothing, health::live, &[])
         .add(Method::GET, "/readyz", Need::Nothing, health::ready, &[])
+        .add(Method::GET, "/stoppable", Need::Nothing, health::stoppable, &[])
         .add(Method::GET, "/metrics", Need::Monitor, metrics::show, &[])
         .add(Method::GET, "/api/cluster", Need::Operate, cluster::overview, &[])
         .add(Method::GET, "/api/cluster/channels/{channel}", Need::Operate, cluster::channel, &[])

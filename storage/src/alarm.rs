@@ -1,8 +1,8 @@
 //! Decides what follows a storage error.
 //!
 //! After a failed write, this node's responses are unreliable, so the `on_fatal` handler is called, at most once. A
-//! failed read of a group is only recorded. Everything depends on the node's metadata and on group 0, so a failed read
-//! of those restarts the process for a repair, or else is fatal too.
+//! failed read of a group is only recorded. Everything depends on the node's metadata, and a start on group 0, which
+//! lists the peers. So a failed read of those restarts the process for a repair, or else is fatal too.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::damage::Damage;
 use crate::error::Error;
 use crate::options::Options;
+use crate::store::Store;
 use crate::types::GroupId;
 
 const DIRECTORY: GroupId = GroupId(0);
@@ -27,6 +28,8 @@ struct Inner {
     damage: Damage,
     /// False while the store is opening. Corruption found then is returned as an error that names the file.
     open: AtomicBool,
+    /// See [`Store::finish_start`].
+    has_started: AtomicBool,
     /// Locked while the handler runs.
     raised: Mutex<bool>,
 }
@@ -39,6 +42,7 @@ impl Alarm {
             may_restart: AtomicBool::new(true),
             damage: Damage::load(options.dir.clone()),
             open: AtomicBool::new(false),
+            has_started: AtomicBool::new(false),
             raised: Mutex::new(false),
         };
         Self {
@@ -85,7 +89,9 @@ impl Alarm {
         }
         damage.record(group, file, error);
         let is_repairable = match group {
-            Some(DIRECTORY) => damage.has_peers(),
+            Some(DIRECTORY) if !self.inner.has_started.load(Ordering::Relaxed) => {
+                damage.has_peers()
+            }
             Some(_) => return,
             None => file.is_some(),
         };
@@ -103,6 +109,18 @@ impl Alarm {
             "stored data is damaged, so this node must not serve: {error}. If it fails again after a restart, \
              run `accord rejoin` for it"
         ));
+    }
+}
+
+impl Store {
+    /// Declares that the node can reach its peers. From now on, a failed read of group 0 is only recorded, so that the
+    /// node can look for an intact copy before it gives up its own.
+    pub fn finish_start(&self) {
+        self.core()
+            .alarm
+            .inner
+            .has_started
+            .store(true, Ordering::Relaxed);
     }
 }
 

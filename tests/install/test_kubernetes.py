@@ -10,6 +10,7 @@ import sys
 import tomllib
 from pathlib import Path
 
+import pytest
 import yaml
 
 from kubelet import Kubelet, load, selects
@@ -100,7 +101,7 @@ def test_the_pods_form_a_cluster_that_survives_the_loss_of_volumes(tmp_path: Pat
 
         def delete(name: str, with_volume: bool) -> None:
             processes[name].terminate()
-            assert processes[name].wait(pod["terminationGracePeriodSeconds"]) == 0
+            assert processes[name].wait(30) == 0
             if with_volume:
                 shutil.rmtree(kubelet.claim(f"data-{name}"))
 
@@ -128,11 +129,18 @@ def test_the_pods_form_a_cluster_that_survives_the_loss_of_volumes(tmp_path: Pat
         run(*chat.accord, "send", "Sample", "general", "Hello", env=chat.env)
 
         # A pod returns at another address, with a new volume.
+        hook = container["lifecycle"]["preStop"]["exec"]["command"]
+        run(*in_pod(PODS[2], *hook))
         delete(PODS[2], with_volume=True)
+        # A rollout's next pod waits for it.
+        waiting = stack.enter_context(running(*in_pod(PODS[1], *hook)))
+        with pytest.raises(subprocess.TimeoutExpired):
+            waiting.wait(7)
         places[PODS[2]] = 3
         start(PODS[2])
         publish(PODS[2])
         wait_until_ready()
+        assert waiting.wait(60) == 0
         assert chat.read("https://accord-2.accord-nodes:8081") == ["Hello"]
 
         job = BACKUP["spec"]

@@ -80,8 +80,8 @@ fn a_majority_of_empty_disks_waits_and_locks_out_no_data() {
         for node in [2, 3] {
             cluster.start_node(node).unwrap();
         }
-        wait_log(&cluster, 2, "auto_rejoin waits for node 3").await;
-        wait_log(&cluster, 3, "auto_rejoin waits for node 2").await;
+        wait_log(&cluster, 2, "auto_rejoin waits for nodes 1 and 3").await;
+        wait_log(&cluster, 3, "auto_rejoin waits for nodes 1 and 2").await;
         let refused = cluster.api(2).create_server("second").await;
         assert_eq!(refused.unwrap_err().status(), Some(503));
 
@@ -97,6 +97,41 @@ fn a_majority_of_empty_disks_waits_and_locks_out_no_data() {
     });
 }
 
+/// Three of five nodes are a majority of the cluster, but not of each channel.
+#[test]
+fn a_disk_that_a_channel_needs_is_not_given_up() {
+    run(240, async {
+        let cluster = started(automatic(options(5))).await;
+        let (api, mut channels) = (cluster.api(1), Vec::new());
+        let server = api.create_server("spread").await.unwrap().id;
+        for number in 0..5 {
+            let name = format!("channel-{number}");
+            let channel = api.create_channel(&server, &name).await.unwrap().id;
+            let server = server.clone();
+            channels.push(ChannelRef { server, channel });
+        }
+        cluster.kill(3).unwrap();
+        let away = unmount(&cluster, 2);
+        cluster.start_node(2).unwrap();
+        wait_log(&cluster, 2, "auto_rejoin waits for nodes 1, 3, 4 and 5").await;
+        wipe(&cluster, 2);
+        fs::rename(away, cluster.data_dir(2)).unwrap();
+
+        let current = cluster.data_dir(2).join("db/CURRENT");
+        let saved = fs::read(&current).unwrap();
+        fs::write(&current, "MANIFEST-999999\n").unwrap();
+        cluster.start_node(2).unwrap();
+        assert_eq!(ended_with(&cluster, 2).await, Some(1));
+        wait_log(&cluster, 2, "the cluster may need this store").await;
+
+        fs::write(current, saved).unwrap();
+        cluster.restart(2).await.unwrap();
+        for channel in &channels {
+            api.post(channel, "ann", "two of three").await.unwrap();
+        }
+    });
+}
+
 #[test]
 fn the_survivor_of_a_lost_majority_is_recovered_while_the_others_run() {
     run(180, async {
@@ -109,8 +144,8 @@ fn the_survivor_of_a_lost_majority_is_recovered_while_the_others_run() {
         for node in [2, 3] {
             cluster.start_node(node).unwrap();
         }
-        wait_log(&cluster, 2, "auto_rejoin waits for node 3").await;
-        wait_log(&cluster, 3, "auto_rejoin waits for node 2").await;
+        wait_log(&cluster, 2, "auto_rejoin waits for nodes 1 and 3").await;
+        wait_log(&cluster, 3, "auto_rejoin waits for nodes 1 and 2").await;
         cluster.stop(1, SOON).await.unwrap();
         let recovered = cluster.run_command(1, "recover", &["--yes"]).unwrap();
         assert!(recovered.status.success(), "{}", said(&recovered));

@@ -1,5 +1,7 @@
 //! Damaged table files: reads and backups use another replica, and the node repairs itself.
 
+mod safety;
+
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
@@ -42,7 +44,11 @@ async fn fill(cluster: &Cluster, channels: u64) -> Vec<Filled> {
 
 /// Flips a bit in every copy of a message in a node's table files. A second call undoes that.
 fn flip(data_dir: &Path, message: &Message) {
-    let (wanted, mut flips) = (&message.message.as_bytes()[100..130], 0);
+    flip_text(data_dir, &message.message.as_bytes()[100..130]);
+}
+
+fn flip_text(data_dir: &Path, wanted: &[u8]) {
+    let mut flips = 0;
     for file in std::fs::read_dir(data_dir.join("db")).unwrap() {
         let path = file.unwrap().path();
         let bytes = std::fs::read(&path).unwrap_or_default();

@@ -9,6 +9,7 @@ mod problems;
 mod resume;
 mod scrub;
 pub mod status;
+mod stoppable;
 mod upgrade;
 mod view;
 mod wait;
@@ -38,6 +39,10 @@ pub enum Command {
     Drain(Arguments<change::NodeOptions>),
     /// Return a drained node to service, or cancel a removal in progress.
     Undrain(Arguments<change::NodeOptions>),
+    /// Check that every channel keeps a majority of complete replicas without a node.
+    ///
+    /// It needs no token, and reserves nothing, so stop one node at a time. The exit code is 3 while the node is needed.
+    Stoppable(Arguments<stoppable::Options>),
     /// Set the number of replicas of each channel.
     Replication(Arguments<change::ReplicationOptions>),
     /// Spread the replicas evenly over the nodes and zones.
@@ -62,6 +67,7 @@ pub fn run(command: Command) -> Result<(), Error> {
         Command::Remove(arguments) => arguments.execute(change::remove),
         Command::Drain(arguments) => arguments.execute(change::drain),
         Command::Undrain(arguments) => arguments.execute(change::undrain),
+        Command::Stoppable(arguments) => arguments.execute(stoppable::run),
         Command::Replication(arguments) => arguments.execute(change::replication),
         Command::Rebalance(arguments) => arguments.execute(change::rebalance),
         Command::Moves(arguments) => arguments.execute(moves::run),

@@ -37,11 +37,7 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     }
     let (view, scrubs) = wait(nodes).await?;
     let printed = output.print(&scrubs, || summary(scrubs, view.nodes.iter()));
-    let missed = view
-        .nodes
-        .iter()
-        .filter(|it| it.scrub.is_none() && !it.is("joining"));
-    let missed: Vec<_> = missed.map(|member| member.id).collect();
+    let missed = missed(&view);
     if missed.is_empty() && scrubs.replicas_damaged + scrubs.replicas_diverged == 0 {
         return printed;
     }
@@ -54,6 +50,13 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     Err(Error::Degraded)
 }
 
+/// Returns the nodes that are down for another reason than a repair.
+fn missed(view: &View) -> Vec<u64> {
+    let is_missed = |member: &&Member| member.scrub.is_none() && !member.is("joining");
+    let missed = view.nodes.iter().filter(is_missed);
+    missed.map(|member| member.id).collect()
+}
+
 /// Waits until no work is left that the nodes can do by themselves.
 async fn wait(nodes: &Nodes) -> Result<(View, Scrubs), Error> {
     let mut line = StatusLine::new();
@@ -61,9 +64,9 @@ async fn wait(nodes: &Nodes) -> Result<(View, Scrubs), Error> {
         let view: View = nodes.fetch(&View::request()).await?.into_body();
         // A node that has just restarted knows nothing of its peers yet.
         if let Some(scrubs) = view.scrubs.filter(|_| view.directory.leader.is_some()) {
-            if scrubs.scrubs_pending == 0
-                && (scrubs.replicas_damaged == 0 || scrubs.channels_without_copy > 0)
-            {
+            // A repair can need a node that is down.
+            let is_stuck = scrubs.channels_without_copy > 0 || !missed(&view).is_empty();
+            if scrubs.scrubs_pending == 0 && (scrubs.replicas_damaged == 0 || is_stuck) {
                 return Ok((view, scrubs));
             }
             let (pending, damaged) = (

@@ -56,6 +56,7 @@ pub use controllers::profiles::Profile;
 pub use controllers::recovery::plan::LostChannel;
 pub use controllers::retention::preview::RetentionPreview;
 pub use controllers::runner::{Controller, Next, changed};
+pub use controllers::safety::{Redundancy, Undecided};
 pub use controllers::scrub::ScrubStatus;
 pub use fair::{Ledger, Permit, Pool, PoolUsage, Share, Ticket, capacity_for_one_user};
 pub use groups::heads::Activity;

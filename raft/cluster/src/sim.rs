@@ -79,6 +79,13 @@ impl Node {
         crate::controllers::leadership::hand_over(group, vec![successor]).await;
     }
 
+    /// Makes a read of a replica find malformed data. With `halts`, the replica cannot continue either.
+    pub fn damage(&self, group: u64, halts: bool) {
+        let (store, id) = (&self.groups().ctx.store, GroupId(group));
+        store.report_corruption(id, "planted by the simulation".to_owned());
+        assert!(!halts || store.halt(id));
+    }
+
     /// Drops all groups, as a process exit would. A node's components form reference cycles, which would leak
     /// with every simulated crash.
     pub fn abandon(&self) {

@@ -122,19 +122,19 @@ impl Context {
 
     /// Whether a node is reachable and able to replicate the group.
     pub fn takes_part(&self, group: GroupId, node: NodeId) -> bool {
-        match group == DIRECTORY {
+        let is_reachable = match group == DIRECTORY {
             true => self.is_up(node),
-            false => self.is_available(node) && !self.has_halted(group, node),
-        }
+            false => self.is_available(node),
+        };
+        is_reachable && !self.has_halted(group, node)
     }
 
-    /// Whether damage has stopped a node's replica of a channel. The channel treats that node as if it were down.
+    /// Whether damage has stopped a node's replica. The group treats that node as if it were down.
     pub fn has_halted(&self, group: GroupId, node: NodeId) -> bool {
-        group != DIRECTORY
-            && match node == self.node() {
-                true => self.store.is_halted(group),
-                false => self.halted.contains(group, node),
-            }
+        match node == self.node() {
+            true => self.store.is_halted(group),
+            false => self.halted.contains(group, node),
+        }
     }
 
     /// Whether a node has resigned because it is slow. Its followers replace it as if it were dead, but it

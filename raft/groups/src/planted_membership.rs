@@ -16,6 +16,8 @@ pub enum Bug {
     EarlyVote,
     /// A node queues a channel for subscriptions only for the commits that it sees as its leader.
     ForgottenSleepers,
+    /// A node restarts for a repair without the safety check.
+    UnsafeRestart,
 }
 
 thread_local! {

@@ -69,6 +69,13 @@ pub(super) async fn dial(
     };
     match validated {
         Ok(negotiated) => Ok(send(stream, &Message::Ready).await.map(|()| negotiated)?),
+        // The node learns the reason on the connections that it opens.
+        Err(refusal)
+            if refusal.reason == Reason::OtherIdentity
+                && !shared.service.can_spare_disk(node).await =>
+        {
+            Err(HandshakeError::RefusedLocally(refusal))
+        }
         Err(refusal) => Err(refuse(stream, refusal).await),
     }
 }

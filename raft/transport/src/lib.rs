@@ -55,9 +55,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
+use accord_runtime::Boxed;
 use accord_runtime::TcpListener;
 use accord_runtime::beat::Beat;
 use accord_runtime::beat::WHEEL_SLOT;
+use accord_runtime::boxed;
 use accord_runtime::lock::lock;
 use accord_runtime::vital;
 use bytes::Bytes;
@@ -187,6 +189,12 @@ pub trait Service: Send + Sync + 'static {
     /// Runs once per handshake on a blocking thread, so it may write to disk. Two calls for the same node may
     /// run concurrently.
     fn admit(&self, node: NodeId, disk: Disk) -> Result<(), Rejection>;
+
+    /// Whether a dialled node is told that [`Service::admit`] has refused its disk. It may then rejoin by itself, after
+    /// which its former disk is refused for good.
+    fn can_spare_disk(&self, _node: NodeId) -> Boxed<'static, bool> {
+        boxed(std::future::ready(true))
+    }
 
     /// Returns the kind and body of the first request on each outgoing link, or `None` to skip it. The
     /// request precedes [`Service::peer_up`] and all other calls.

@@ -96,11 +96,14 @@ async fn require_intact_majority(
 ) -> Result<(), RejoinError> {
     let others = find_others(config, own, probe).await?;
     let nodes = others.len() + 1;
-    let intact = consult::with_data(probe, others).await.len();
-    match intact + 1 == nodes || 2 * intact > nodes {
-        true => Ok(()),
-        false => Err(RejoinError::NoMajority { intact, nodes }),
-    }
+    let with_data = consult::with_data(probe, others).await;
+    let intact = with_data.len();
+    let is_majority = intact + 1 == nodes || 2 * intact > nodes;
+    let Some(asked) = with_data.first().filter(|_| is_majority) else {
+        return Err(RejoinError::NoMajority { intact, nodes });
+    };
+    let checked = consult::check_stoppable(probe, asked, own.id).await;
+    checked.map_err(RejoinError::Needed)
 }
 
 fn log(rejoined: &Rejoined) {

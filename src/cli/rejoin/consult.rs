@@ -20,6 +20,8 @@ const STARTUP_POLLS: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time that peers may need to detect a silent crash.
 const FAILURE_DETECTION_MAX: Duration = Duration::from_secs(5);
+/// The time for a result of the safety check, which may read a million channels.
+const CHECK_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of channels listed by name. The rest are only counted.
 const NAMED_MAX: usize = 10;
 
@@ -80,6 +82,33 @@ pub async fn with_data(probe: &Probe, nodes: Vec<Contact>) -> Vec<Contact> {
     viewed
         .filter_map(|(node, overview)| (overview?.directory.applied > 0).then_some(node))
         .collect()
+}
+
+/// Runs the safety check for `node` on another node, until it passes or the time is up.
+///
+/// # Errors
+/// The last reason why it has not passed.
+pub async fn check_stoppable(probe: &Probe, asked: &Contact, node: u64) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Problem {
+        detail: String,
+        groups: Option<u64>,
+    }
+    let (path, began) = (format!("/stoppable?node={node}"), Instant::now());
+    loop {
+        let problem = match probe.get_slow(&asked.api, &path).await {
+            // An older version has no such route.
+            Ok((200 | 404, _)) => return Ok(()),
+            Ok((_, body)) => serde_json::from_slice::<Problem>(&body).ok(),
+            Err(_) => None,
+        };
+        let problem = problem.ok_or_else(|| format!("Node {} does not respond.", asked.id))?;
+        let limit = problem.groups.map_or(CHECK_MAX, |_| FAILURE_DETECTION_MAX);
+        if began.elapsed() > limit {
+            return Err(problem.detail);
+        }
+        accord_raft::pause(POLL_INTERVAL).await;
+    }
 }
 
 /// Checks each of `others` in turn for `holdings`, the readable part of this node's data.

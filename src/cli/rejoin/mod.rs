@@ -85,6 +85,8 @@ enum RejoinError {
          others, and set {TOKEN_VARIABLE} to a key with the manage right if they require one"
     )]
     NoMajority { intact: usize, nodes: usize },
+    #[error("the cluster may need this store, so nothing was changed. {0}")]
+    Needed(String),
 }
 
 /// Lists the channels in the node's store. Returns `None` if there is no store.

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - A read returns correct data or an error, so a damaged group stays usable until it is set aside.
-//! - A failed read of the node's metadata or of group 0 does not return.
+//! - A failed read of the node's metadata does not return, nor does one of group 0 before [`Store::finish_start`].
 //! - No data of a group that is set aside is deleted before [`Store::finish_repair`].
 
 pub(crate) mod ledger;

@@ -178,17 +178,23 @@ impl Disk {
         }
     }
 
-    /// Returns whether a group is set aside, or will be at the next start.
+    /// Returns whether a group is known to be damaged, or is set aside.
     pub fn is_damaged(&self, group: GroupId) -> bool {
-        let is_due = Ledger::decode(&self.file(LEDGER))
-            .groups
-            .contains_key(&group);
-        let is_set_aside = self
-            .lock()
-            .durable
-            .get(Family::Facts, &keys::loss(group))
-            .is_some();
-        is_due || is_set_aside
+        let ledger = Ledger::decode(&self.file(LEDGER));
+        ledger.groups.contains_key(&group) || self.is_set_aside(group)
+    }
+
+    /// Returns the groups that the next start sets aside.
+    pub fn due(&self) -> Vec<GroupId> {
+        let groups = Ledger::decode(&self.file(LEDGER)).groups.into_iter();
+        groups
+            .filter_map(|(id, is_due)| is_due.then_some(id))
+            .collect()
+    }
+
+    pub fn is_set_aside(&self, group: GroupId) -> bool {
+        let loss = self.lock().durable.get(Family::Facts, &keys::loss(group));
+        loss.is_some()
     }
 
     pub(crate) fn file(&self, name: &str) -> String {

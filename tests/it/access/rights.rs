@@ -21,7 +21,7 @@ const FOR_BROWSERS: [&str; 7] = [
 fn needed(method: &str, path: &str) -> Option<&'static str> {
     let has = |word| path.contains(word);
     Some(match method {
-        _ if ["/api", "/livez", "/readyz"].contains(&path) => return None,
+        _ if ["/api", "/livez", "/readyz", "/stoppable"].contains(&path) => return None,
         "GET" if FOR_BROWSERS.contains(&path) => return None,
         _ if has("/grants") || has("/bans") || has("/cluster") || has("/metrics") => "manage",
         _ if has("/subscriptions") => "manage",

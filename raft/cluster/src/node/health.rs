@@ -78,6 +78,10 @@ pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec
     problems.extend(saturated_links(ctx));
     let nodes = peers.iter().map(Peer::node).chain([own]);
     problems.extend(nodes.filter_map(|node| catching_up(services, node, held_by(node))));
+    if services.hibernation.is_comparing() {
+        let message = "nodes that have reconnected are comparing their replicas";
+        problems.push(ProblemCode::Comparing.of_cluster(message.to_owned()));
+    }
     for (node, ahead_s) in ctx.clocks.skews() {
         problems.extend(clock_off(node, ahead_s).map(|it| ProblemCode::ClockOff.of_node(node, it)));
     }
@@ -107,6 +111,7 @@ fn code_of(why: &NotReady) -> ProblemCode {
         NotReady::Unreached(_) => ProblemCode::NodeUnreached,
         NotReady::Behind => ProblemCode::NodeCatchingUp,
         NotReady::Recovering { .. } => ProblemCode::NodeRecovering,
+        NotReady::Damaged => ProblemCode::DataDamaged,
         NotReady::Repairing => ProblemCode::Repairing,
         NotReady::Stopping
         | NotReady::Joining(_)

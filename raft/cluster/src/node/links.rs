@@ -26,6 +26,7 @@ pub(crate) fn on_peer_up(services: &Arc<Services>, node: NodeId) {
 /// Handles a peer that has become unreachable.
 pub(crate) fn went_down(services: &Arc<Services>, node: NodeId) {
     tracing::warn!(node, "lost a peer");
+    services.hibernation.left(node);
     let ctx = &services.ctx;
     let directory = services.groups.directory();
     let has_quorum = directory.open_replica().is_some_and(|replica| {

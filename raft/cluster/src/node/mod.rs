@@ -25,6 +25,7 @@ mod ready;
 mod repair;
 mod repeats;
 mod rules;
+mod safety;
 mod scrub;
 pub(crate) mod services;
 mod start;

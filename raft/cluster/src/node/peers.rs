@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use accord_runtime::Boxed;
+use accord_runtime::boxed;
 use accord_transport::Admitted;
 use accord_transport::CallError;
 use accord_transport::Disk;
@@ -29,6 +31,7 @@ use crate::controllers::profiles;
 use crate::controllers::recovery::news;
 use crate::controllers::repairs;
 use crate::controllers::retention::preview;
+use crate::controllers::safety;
 use crate::controllers::scrub;
 use crate::controllers::subscriptions;
 use crate::controllers::usage;
@@ -119,6 +122,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(agenda::removed::CancelRemoved, agenda::removed::serve)
         .task(sources::Survey, sources::serve)
         .inline(profiles::ExchangeProfiles, profiles::Profiles::serve)
+        .task(safety::shared::CheckSafety, safety::Safety::serve)
 }
 
 /// The service that the transport calls for requests and link events.
@@ -207,6 +211,10 @@ impl Service for PeerService {
                 noted.map_err(Rejection::of)
             }
         }
+    }
+
+    fn can_spare_disk(&self, node: NodeId) -> Boxed<'static, bool> {
+        boxed(Arc::clone(&self.services.safety).can_spare_disk(node))
     }
 
     fn introduction(&self) -> Result<Option<(u8, Bytes)>, Rejection> {

@@ -51,6 +51,8 @@ pub enum NotReady {
     Behind,
     #[error("this node has rejoined with an empty disk; {groups_left} groups have not recovered")]
     Recovering { groups_left: u64 },
+    #[error("damage has stopped this node's copy of the directory")]
+    Damaged,
     #[error("this node is fetching the directory from its peers, because its own copy was damaged")]
     Repairing,
     #[error("the directory does not know the nodes yet")]
@@ -84,6 +86,9 @@ impl Node {
         }
         if self.empty_disk().is_some() {
             return Err(NotReady::Emptied(self.id()));
+        }
+        if ctx.store.is_halted(accord_machine::DIRECTORY) {
+            return Err(NotReady::Damaged);
         }
         if services.recovery.is_set_aside(accord_machine::DIRECTORY) {
             return Err(NotReady::Repairing);

@@ -13,6 +13,7 @@ use crate::controllers::hibernation::Hibernation;
 use crate::controllers::moves::Moves;
 use crate::controllers::profiles::Profiles;
 use crate::controllers::runner::Runner;
+use crate::controllers::safety::Safety;
 use crate::controllers::scrub::Scrub;
 use crate::controllers::usage::Usage;
 use crate::groups::Groups;
@@ -32,6 +33,7 @@ pub(crate) struct Services {
     pub(crate) groups: Arc<Groups>,
     pub(crate) hibernation: Arc<Hibernation>,
     pub(crate) erasure: Arc<Erasure>,
+    pub(crate) safety: Arc<Safety>,
     pub(crate) scrub: Arc<Scrub>,
     pub(crate) moves: Arc<Moves>,
     pub(crate) backup: Arc<Holder>,
@@ -51,11 +53,12 @@ impl Services {
         let ctx = Arc::clone(&witness.ctx);
         let timers = Arc::new(Timers::new(executor));
         let groups = Groups::new(&ctx, &recovery, &witness, &timers, sequences);
+        let hibernation = Hibernation::new(&groups, &recovery);
+        let safety = Safety::new(&groups, &recovery, &hibernation);
         Arc::new(Services {
             runner: Runner::new(&ctx),
-            hibernation: Hibernation::new(&groups, &recovery),
             erasure: Erasure::new(&groups, &recovery, &witness),
-            scrub: Scrub::new(&groups, &recovery),
+            scrub: Scrub::new(&groups, &recovery, &hibernation, &safety),
             moves: Moves::new(&groups),
             backup: Holder::new(&groups, &recovery),
             usage: Usage::new(&groups),
@@ -66,6 +69,8 @@ impl Services {
             recovery,
             witness,
             groups,
+            hibernation,
+            safety,
         })
     }
 }
@@ -82,6 +87,7 @@ macro_rules! provide {
 }
 
 provide!(ctx: Context, witness: Witness, groups: Groups, hibernation: Hibernation, erasure: Erasure, profiles: Profiles);
+provide!(safety: Safety);
 provide!(moves: Moves, backup: Holder, choices: Choices, old_stores: OldStores, usage: Usage, scrub: Scrub);
 
 impl Provides<Services> for Services {

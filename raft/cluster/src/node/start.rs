@@ -86,6 +86,7 @@ impl Node {
         let service = Arc::new(PeerService::new(Arc::clone(&services)));
         ctx.roster
             .set_transport(Transport::start(links, service).await?);
+        ctx.store.finish_start();
         begin(&services);
         Ok(Node(Arc::new(Inner {
             services,
@@ -152,7 +153,8 @@ async fn open_directory(services: Arc<Services>) {
     let directory = services.groups.directory();
     let replica = match directory.replica().await {
         Ok(replica) => replica,
-        Err(ReadError::Stopping) => return,
+        // A damaged directory waits for its repair.
+        Err(ReadError::Stopping | ReadError::Damaged) => return,
         Err(error) => {
             tracing::error!(%error, "the directory could not be opened; this node stops");
             return accord_runtime::end_process(storage::EXIT_CODE_FATAL);

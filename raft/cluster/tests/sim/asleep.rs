@@ -82,6 +82,28 @@ fn missed(seed: u64, away: NodeId) -> Result<(), String> {
     sleep(&mut world, &[1, 2, 3])
 }
 
+/// The restarts lose the leaders' lists of what the node has missed.
+#[test]
+fn a_node_catches_up_after_the_others_have_restarted() -> Result<(), String> {
+    let mut world = sleepy(0)?;
+    world.close_sockets();
+    world.crash(3, Loss::Nothing);
+    write(&mut world, &[1, 2], 12)?;
+    sleep(&mut world, &[1, 2])?;
+    for node in 1..=3 {
+        world.crash(node, Loss::Nothing);
+        world.restart(node);
+        world.pass(LINKS_MS)?;
+    }
+    let lengths = world.common.checker.borrow().lengths();
+    world.until("node 3 has every entry", WAIT_MS_MAX, |world| {
+        lengths.iter().all(|(group, length)| {
+            let held = world.disks[&3].held(GroupId(*group));
+            held.is_ok_and(|it| it.last().is_some_and(|last| last.index + 1 >= *length))
+        })
+    })
+}
+
 #[test]
 fn what_missed_nothing_sleeps_on_when_links_come_back() {
     for seed in SEEDS {

@@ -1,30 +1,141 @@
-//! Damaged replicas: a node restarts with a group set aside, and must fetch it without breaking any promise.
+//! Damaged replicas. A node finds the damage while it runs and restarts by itself, or starts with a group set aside.
+//! It must fetch the group without breaking any promise.
+//!
+//! Invariants: no repair takes a serving group's majority away, and none discards the last copy of an entry.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use accord_raft::NodeId;
+use accord_raft::sim::Bug;
 use accord_storage::GroupId;
+use accord_storage::sim::Loss;
 use accord_storage::sim::random;
 
+use crate::membership::WAIT_MS_MAX;
+use crate::membership::calm_shape;
+use crate::membership::finish;
+use crate::world::Shape;
 use crate::world::World;
 
-/// Sometimes damages one replica of a node that is down, in two of every five runs with all features.
-pub fn strike(world: &World, node: NodeId) {
-    let shape = world.common.shape;
-    if !shape.has_features || shape.spares > 0 || shape.seed % 5 >= 2 {
+/// The mean time between two strikes on running nodes.
+const STRIKE_MS: u64 = 3_000;
+/// The time after a crash from which every safety check knows of it.
+const NOTICED_MS: u64 = 4_000;
+/// A group serves if it has committed an entry within this time, in which no link times out.
+const SERVING_MS: u64 = 500;
+/// Longer than a repair waits for anything but its safety check.
+const PATIENT_MS: u64 = 20_000;
+
+#[derive(Default)]
+pub struct Repairs {
+    requested: BTreeSet<NodeId>,
+    /// For each node that has stopped, the time from which the others must know that.
+    known_from_ms: BTreeMap<NodeId, u64>,
+    /// The length of each group's committed log, and the time at which it last grew.
+    grown: BTreeMap<u64, (u64, u64)>,
+    restarts: u64,
+}
+
+impl Repairs {
+    pub fn request(&mut self, node: NodeId) {
+        self.requested.insert(node);
+    }
+
+    pub fn crashed(&mut self, node: NodeId, now_ms: u64) {
+        self.requested.remove(&node);
+        self.known_from_ms.insert(node, now_ms + NOTICED_MS);
+    }
+}
+
+#[test]
+fn a_repair_waits_for_a_node_that_is_away() {
+    assert_eq!(repair_beside_an_absence(None), Ok(()));
+    let caught = repair_beside_an_absence(Some(Bug::UnsafeRestart)).unwrap_err();
+    assert!(caught.contains("takes the majority of group"), "{caught}");
+}
+
+fn repair_beside_an_absence(bug: Option<Bug>) -> Result<(), String> {
+    let (mut world, groups) = three_nodes()?;
+    accord_raft::sim::plant(bug);
+    world.crash(3, Loss::Unsynced);
+    world.pass(NOTICED_MS)?;
+    damage(&world, 1, groups[0], false);
+    world.pass(4 * PATIENT_MS)?;
+    assert_eq!(world.common.repairs.borrow().restarts, 0);
+    world.restart(3);
+    verify(&mut world, WAIT_MS_MAX)?;
+    assert_eq!(world.common.repairs.borrow().restarts, 1);
+    finish(&mut world)
+}
+
+#[test]
+fn a_directory_that_is_damaged_on_every_node_stays_in_use() -> Result<(), String> {
+    let (mut world, _) = three_nodes()?;
+    (1..=3).for_each(|node| damage(&world, node, 0, false));
+    world.pass(PATIENT_MS)?;
+    assert_eq!(world.common.repairs.borrow().restarts, 0);
+    finish(&mut world)
+}
+
+#[test]
+fn two_nodes_whose_halted_replicas_need_each_other_are_both_repaired() -> Result<(), String> {
+    let (mut world, groups) = three_nodes()?;
+    damage(&world, 1, groups[0], true);
+    damage(&world, 2, groups[1], true);
+    verify(&mut world, WAIT_MS_MAX)?;
+    finish(&mut world)
+}
+
+/// Returns a cluster that serves, and its channels' groups.
+fn three_nodes() -> Result<(World, Vec<u64>), String> {
+    let mut world = World::new(Shape {
+        has_damage: true,
+        ..calm_shape(1, 3, 3, 0)
+    });
+    world.acknowledge(20, WAIT_MS_MAX)?;
+    let groups = Vec::from_iter(world.common.channels.borrow().iter().map(|it| it.group));
+    Ok((world, groups))
+}
+
+fn damage(world: &World, node: NodeId, group: u64, halts: bool) {
+    world.note(format_args!("running damage {node} {group} {halts}"));
+    world.common.nodes.borrow()[&node].damage(group, halts);
+}
+
+/// Sometimes damages a replica of a running node. One replica of the group stays intact, so that a repair can end.
+pub fn strike_running(world: &World) {
+    if !world.common.shape.has_damage || !random().is_multiple_of(STRIKE_MS) {
         return;
     }
-    let groups: Vec<u64> = world
-        .common
-        .checker
-        .borrow()
-        .lengths()
-        .into_keys()
-        .collect();
-    let Some(group) = groups.get((random() % groups.len().max(1) as u64) as usize) else {
+    let channels = Vec::from_iter(world.common.channels.borrow().iter().map(|it| it.group));
+    let group = pick(&channels).filter(|_| !random().is_multiple_of(4));
+    let group = group.unwrap_or(0);
+    let voters = world.common.checker.borrow().replicas(group);
+    let (damaged, intact): (Vec<_>, Vec<_>) =
+        (voters.into_iter()).partition(|it| world.disks[it].is_damaged(GroupId(group)));
+    // A move could remove the only intact replica.
+    let intact_min = if world.common.shape.spares > 0 { 3 } else { 2 };
+    let node = pick(&intact).filter(|it| world.common.nodes.borrow().contains_key(it));
+    if let Some(node) = node.filter(|_| intact.len() >= intact_min) {
+        let halts = group != 0 && damaged.is_empty() && random().is_multiple_of(3);
+        damage(world, node, group, halts);
+    }
+}
+
+/// Sometimes damages one replica of a node that is down.
+pub fn strike(world: &World, node: NodeId) {
+    let shape = world.common.shape;
+    if !shape.has_damage || shape.spares > 0 {
+        return;
+    }
+    let groups = Vec::from_iter(world.common.checker.borrow().lengths().into_keys());
+    let Some(group) = pick(&groups) else {
         return;
     };
     let (id, mut others) = (
-        GroupId(*group),
-        world.common.checker.borrow().replicas(*group),
+        GroupId(group),
+        world.common.checker.borrow().replicas(group),
     );
     let is_held = others.contains(&node);
     others.retain(|other| *other != node);
@@ -43,12 +154,84 @@ pub fn strike(world: &World, node: NodeId) {
     }
     let loses_vote = lost.is_empty() && random().is_multiple_of(3);
     world.note(format_args!("damage {node} {group} {loses_vote}"));
-    world
-        .common
-        .checker
-        .borrow_mut()
-        .damaged(node, *group, &world.disks);
+    // The length of the log is unreadable afterwards.
+    let mut checker = world.common.checker.borrow_mut();
+    checker.damaged(node, group, &world.disks);
     world.disks[&node].damage(id, loses_vote);
+}
+
+/// Restarts the nodes that ask for it, as their process would.
+///
+/// # Errors
+/// If a restart breaks an invariant.
+pub fn restart_for_repairs(world: &mut World) -> Result<(), String> {
+    if !world.common.shape.has_damage {
+        return Ok(());
+    }
+    let (common, now_ms) = (std::rc::Rc::clone(&world.common), world.now_ms());
+    for (group, length) in common.checker.borrow().lengths() {
+        let mut repairs = common.repairs.borrow_mut();
+        let grown = repairs.grown.entry(group).or_default();
+        if grown.0 < length {
+            *grown = (length, now_ms);
+        }
+    }
+    let requested = common.repairs.borrow().requested.clone();
+    for node in requested {
+        check_majorities(world, node)?;
+        check_copies(world, node)?;
+        world.crash(node, Loss::Nothing);
+        world.restart(node);
+        let mut repairs = common.repairs.borrow_mut();
+        // Its claim of the turn has announced this restart.
+        repairs.known_from_ms.insert(node, now_ms);
+        repairs.restarts += 1;
+    }
+    Ok(())
+}
+
+fn check_majorities(world: &World, node: NodeId) -> Result<(), String> {
+    let (repairs, now_ms) = (world.common.repairs.borrow(), world.now_ms());
+    for (group, (_, grown_ms)) in &repairs.grown {
+        let voters = world.common.checker.borrow().replicas(*group);
+        let is_missing = |voter: &&NodeId| {
+            let is_out =
+                !world.is_running(**voter) || world.disks[*voter].is_set_aside(GroupId(*group));
+            let known_from_ms = repairs.known_from_ms.get(*voter);
+            **voter == node || (is_out && known_from_ms.is_some_and(|ms| *ms <= now_ms))
+        };
+        let missing = Vec::from_iter(voters.iter().filter(is_missing));
+        let is_serving = now_ms < grown_ms + SERVING_MS && voters.len() >= 3;
+        if is_serving && voters.contains(&node) && 2 * missing.len() >= voters.len() {
+            return Err(format!(
+                "the repair of node {node} takes the majority of group {group} away: {missing:?} of {voters:?} are missing"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_copies(world: &World, node: NodeId) -> Result<(), String> {
+    let lengths = world.common.checker.borrow().lengths();
+    for id in world.disks[&node].due() {
+        let length = |node: &NodeId| {
+            let last = world.disks[node].held(id).ok().and_then(|it| it.last());
+            last.map_or(0, |last| last.index + 1)
+        };
+        let needed = length(&node).min(lengths.get(&id.0).copied().unwrap_or(0));
+        let mut others = world.disks.iter().filter(|(other, _)| **other != node);
+        if !others.any(|(other, disk)| !disk.due().contains(&id) && length(other) >= needed) {
+            return Err(format!(
+                "the repair of node {node} discards the last copy of entries of group {id}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn pick(items: &[u64]) -> Option<u64> {
+    let place = random() % items.len().max(1) as u64;
+    items.get(usize::try_from(place).ok()?).copied()
 }
 
 /// Waits until every damaged replica is repaired, and checks that no scrub has seen a difference between replicas.
@@ -58,7 +241,9 @@ pub fn verify(world: &mut World, ms_max: u64) -> Result<(), String> {
         Vec::from_iter(nodes.iter().filter_map(|(id, node)| node.scrub_status(*id)))
     };
     world.until("all damage is repaired", ms_max, |world| {
-        statuses(world).iter().all(|it| it.replicas_damaged == 0)
+        let is_listed = |node: &NodeId| world.common.nodes.borrow().contains_key(node);
+        world.ids().iter().all(is_listed)
+            && statuses(world).iter().all(|it| it.replicas_damaged == 0)
     })?;
     match statuses(world)
         .into_iter()

@@ -97,6 +97,7 @@ pub fn shape(seed: u64) -> Shape {
         has_agenda: true,
         has_changes: false,
         has_features: false,
+        has_damage: false,
         tries_max: 3,
         openraft_only: 0,
         replace_dead_after_ms: None,
@@ -116,6 +117,7 @@ pub fn storm_shape(seed: u64) -> Shape {
     Shape {
         openraft_only,
         has_features: true,
+        has_damage: seed % 5 < 2,
         channels: features::CHANNELS,
         ..shape
     }
@@ -152,6 +154,7 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
     let end = world.now_ms() + TROUBLE_MS;
     while world.now_ms() < end {
         nemesis.act(&mut world);
+        crate::damage::strike_running(&world);
         if shape.spares > 0 {
             operator.act(&mut world);
         }

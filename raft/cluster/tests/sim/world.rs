@@ -47,6 +47,8 @@ use crate::changes::Changes;
 use crate::check::Checker;
 use crate::check::Delivered;
 use crate::clients;
+use crate::damage;
+use crate::damage::Repairs;
 use crate::features;
 use crate::features::Features;
 use crate::load;
@@ -92,6 +94,8 @@ pub struct Shape {
     pub has_changes: bool,
     /// Clients also use channel state, members, bans, socket appends and workers, and take backups.
     pub has_features: bool,
+    /// Replicas are damaged, on running and on stopped nodes.
+    pub has_damage: bool,
     /// Requests with one key until a client gives up.
     pub tries_max: usize,
     /// The nodes with `fast_path = false`, as a bit mask. Bit 0 is node 1.
@@ -125,6 +129,7 @@ pub struct Common {
     pub orders: RefCell<Orders>,
     pub changes: RefCell<Changes>,
     pub features: Features,
+    pub repairs: RefCell<Repairs>,
     pub nodes: RefCell<BTreeMap<NodeId, Node>>,
     pub channels: RefCell<Vec<Arc<Channel>>>,
     /// Nodes whose clients do nothing new.
@@ -319,6 +324,7 @@ impl World {
             orders: RefCell::default(),
             changes: RefCell::default(),
             features: Features::default(),
+            repairs: RefCell::default(),
             nodes: RefCell::default(),
             channels: RefCell::default(),
             quiet: RefCell::default(),
@@ -401,6 +407,11 @@ impl World {
             return Err(format!("a node's software ended: {error}"));
         }
         self.now_ms += 1;
+        self.check()?;
+        damage::restart_for_repairs(self)
+    }
+
+    fn check(&self) -> Result<(), String> {
         let mut checker = self.common.checker.borrow_mut();
         checker.trace.at(self.now_ms);
         let delivered = std::mem::take(
@@ -552,6 +563,7 @@ impl World {
         }
         let lost = self.disks.get(&node).map_or(0, |disk| disk.crash(loss));
         self.running.insert(node, false);
+        (self.common.repairs.borrow_mut()).crashed(node, self.now_ms);
         let mut checker = self.common.checker.borrow_mut();
         // What the node delivered before is checked first.
         checker
@@ -563,6 +575,10 @@ impl World {
     pub fn restart(&mut self, node: NodeId) {
         if self.running.get(&node) == Some(&false) {
             self.note(format_args!("restart {node}"));
+            for GroupId(group) in self.disks[&node].due() {
+                let mut checker = self.common.checker.borrow_mut();
+                checker.damaged(node, group, &self.disks);
+            }
             self.sim.bounce(name(node));
             self.running.insert(node, true);
         }
@@ -821,6 +837,10 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
     tokio::select! {
         biased;
         () = leave.notified() => {}
+        () = node.needs_restart() => {
+            common.repairs.borrow_mut().request(id);
+            return std::future::pending().await;
+        }
         () = node.removed() => drop(common.orders.borrow_mut().exited.insert(id)),
     }
     node.drain().await;

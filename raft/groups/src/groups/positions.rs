@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_machine::DIRECTORY;
 use accord_machine::directory::deletion;
 use accord_machine::directory::moves;
 use accord_storage::GroupId;
@@ -36,7 +37,10 @@ pub async fn own(
                 Err(_) if ctx.store.is_damaged(*group) => (ReplicaPosition::default(), true),
                 read => (read.map_err(storage_error)?, is_recovering),
             };
-            let is_recovering = is_recovering || is_released(&ctx, *group)?;
+            let is_recovering = match is_released(&ctx, *group) {
+                Err(_) if ctx.store.is_damaged(DIRECTORY) => true,
+                is_released => is_recovering || is_released?,
+            };
             Ok(PositionReport {
                 position,
                 is_recovering,

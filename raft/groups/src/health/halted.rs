@@ -17,6 +17,11 @@ impl HaltedReplicas {
         nodes.get(&node).is_some_and(|it| it.contains(&group))
     }
 
+    pub fn on(&self, node: NodeId) -> BTreeSet<GroupId> {
+        let nodes = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        nodes.get(&node).cloned().unwrap_or_default()
+    }
+
     /// Replaces a peer's list. Returns the groups that have entered or left it.
     pub fn replace(&self, node: NodeId, halted: BTreeSet<GroupId>) -> Vec<GroupId> {
         let mut nodes = self.0.write().unwrap_or_else(PoisonError::into_inner);

@@ -15,9 +15,10 @@ const VALID_FOR: Duration = Duration::from_secs(10);
 /// The state of a node whose store is empty, and whose peers know it with another disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EmptyDisk {
-    /// Enough nodes remember the lost disk, and have no link to a process that uses it.
+    /// Enough nodes remember the lost disk, have no link to a process that uses it, and can spare it.
     MayRejoin,
-    /// These nodes have not confirmed that. They may be down, have lost their disks too, or still reach the old process.
+    /// These nodes have not confirmed that. They may be down, have lost their disks too, still reach the old process, or
+    /// know of a group that needs the lost disk.
     Unconfirmed(Vec<NodeId>),
     /// The store comes from a rejoin, so another rejoin would be refused too.
     AlreadyRejoined,
@@ -27,7 +28,8 @@ pub enum EmptyDisk {
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     latest: BTreeMap<NodeId, Instant>,
-    /// The refusals on a connection that the peer opened. A peer dials a node only while it has no link to it.
+    /// The refusals on a connection that the peer opened. A peer dials a node only while it has no link to it, and sends
+    /// this refusal only if the safety check passes.
     as_dialler: BTreeMap<NodeId, Instant>,
 }
 

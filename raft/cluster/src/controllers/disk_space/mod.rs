@@ -64,8 +64,8 @@ impl<F: Fn(NodeId) + Send + 'static> Controller for DiskSpace<F> {
             (false, true) => sockets::start_feeds(&self.groups),
             // This node may have missed the entries of any peer.
             (true, false) => {
-                for node in ctx.nodes() {
-                    self.hibernation.returned(node);
+                for peer in ctx.peers() {
+                    self.hibernation.returned(peer.node());
                 }
             }
             _ => {}

@@ -42,6 +42,13 @@ impl Absences {
         noted + lock(&self.waking).get(&node).unwrap_or(&0)
     }
 
+    /// Returns the hibernating groups in which the peer may lack entries, or `None` while some are being woken.
+    pub(super) fn listed(&self, node: NodeId) -> Option<BTreeSet<GroupId>> {
+        let lagging = lock(&self.lagging);
+        let is_waking = lock(&self.waking).get(&node).is_some_and(|it| *it > 0);
+        (!is_waking).then(|| lagging.get(&node).cloned().unwrap_or_default())
+    }
+
     /// Registers a catch-up task for the peer. If one is already running, requests another pass from it and
     /// returns `None`.
     pub(super) fn begin(&self, node: NodeId) -> Option<Arc<Notify>> {

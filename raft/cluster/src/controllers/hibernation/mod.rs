@@ -10,6 +10,7 @@
 
 mod absences;
 mod close;
+pub(crate) mod comparison;
 mod policy;
 mod returned;
 pub(crate) mod sweep;
@@ -28,6 +29,7 @@ use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::health::recovery::Recovery;
 use absences::Absences;
+use comparison::Comparisons;
 use wire::CaughtUp;
 use wire::IdleGroup;
 
@@ -36,6 +38,7 @@ pub(crate) struct Hibernation {
     groups: Arc<Groups>,
     recovery: Arc<Recovery>,
     absences: Absences,
+    comparisons: Comparisons,
 }
 
 impl Hibernation {
@@ -45,6 +48,7 @@ impl Hibernation {
             groups: Arc::clone(groups),
             recovery: Arc::clone(recovery),
             absences: Absences::default(),
+            comparisons: Comparisons::default(),
         })
     }
 

@@ -5,14 +5,13 @@
 //! so must the sockets on both sides of the partition.
 //!
 //! So this node compares log positions with the peer for two sets of groups: those that closed here without
-//! the peer, and those with local subscribers, since this node may have been the isolated one. The comparison
-//! opens no replica, and only groups whose positions differ are woken. One task runs per peer. It pauses
-//! after each pass for as long as the pass took, so a flapping link cannot cause a storm of wake-ups.
+//! the peer or that [`super::comparison`] has found, and those with local subscribers, since this node may have been
+//! the isolated one. That opens no replica, and only groups whose positions differ are woken. One task runs per peer.
+//! It pauses after each pass for as long as the pass took, so a flapping link cannot cause a storm of wake-ups.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::directory::moves;
 use accord_runtime::pause;
 use accord_runtime::vital;
 use accord_storage::GroupId;
@@ -24,7 +23,7 @@ use tokio::time::Instant;
 use super::Hibernation;
 use crate::api::Consistency;
 use crate::api::ReadError;
-use crate::api::storage_error;
+use crate::controllers::completeness;
 use crate::groups::positions;
 use crate::rpc;
 use crate::rpc::positions::POSITIONS_MAX;
@@ -44,7 +43,7 @@ impl Hibernation {
             self.absences.record_lagging(group, *node);
             // If the peer has already reconnected, its catch-up pass missed this group.
             if self.ctx.takes_part(group, *node) {
-                self.returned(*node);
+                self.start_catch_up(*node);
             }
         }
     }
@@ -56,6 +55,11 @@ impl Hibernation {
 
     /// Starts catching up the groups that hibernated while the peer was unreachable.
     pub(crate) fn returned(self: &Arc<Self>, node: NodeId) {
+        self.comparisons.begin(node);
+        self.start_catch_up(node);
+    }
+
+    fn start_catch_up(self: &Arc<Self>, node: NodeId) {
         if let Some(again) = self.absences.begin(node) {
             let running = Arc::clone(self).run_catch_up(node, again);
             tokio::spawn(vital::task("absences", running));
@@ -136,23 +140,9 @@ impl Hibernation {
         node: NodeId,
         groups: Vec<GroupId>,
     ) -> Result<Vec<GroupId>, ReadError> {
-        let replica = self.groups.directory().open_replica();
-        let replica = replica.ok_or(ReadError::NoLeader)?;
-        let this_node = self.ctx.node();
-        let scan = move || {
-            let mut held = Vec::new();
-            for group in groups {
-                // A local task has already found this channel in the directory, so a miss means a deletion.
-                let found = moves::placed_channel(&replica.rows, group.0).map_err(storage_error)?;
-                let is_held = found.is_some_and(|(_, placement)| {
-                    placement.voters.contains(&this_node) && placement.voters.contains(&node)
-                });
-                held.extend(is_held.then_some(group));
-            }
-            Ok(held)
-        };
-        let scanned = accord_runtime::blocking(scan).await;
-        scanned.unwrap_or(Err(ReadError::Stopping))
+        let mut placed = completeness::placed_on(&self.ctx, node, groups).await?;
+        placed.retain(|(_, voters)| voters.contains(&self.ctx.node()));
+        Ok(placed.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Returns the groups whose log positions differ between this node and the peer.

@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::Scrub;
+use super::wire::Phase;
 use super::wire::Report;
 use super::wire::ReportScrub;
 use crate::api::ReadError;
@@ -103,6 +104,7 @@ impl Scrub {
         }
         let halted = report.halted.iter().copied().map(GroupId).collect();
         let changed = self.ctx.halted.replace(from, halted);
+        (self.safety).set_restarting(from, report.phase == Phase::Pausing);
         state.reports.insert(from, report);
         drop(state);
         for id in changed {

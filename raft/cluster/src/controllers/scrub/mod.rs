@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! pass:    verify the files ─▶ compare each replica's hash with the next replica's
-//! pause:   a file is damaged ─▶ other replicas are intact ─▶ take a turn ─▶ restart, which removes the file
+//! pause:   a file is damaged ─▶ other replicas are complete and intact ─▶ take a turn ─▶ restart, which removes it
 //! refill:  fetch the replicas that the restart has set aside
 //! ```
 //!
@@ -39,6 +39,8 @@ use tokio::sync::watch;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::context::Context;
+use crate::controllers::hibernation::Hibernation;
+use crate::controllers::safety::Safety;
 use crate::groups::Groups;
 use crate::health::recovery::Recovery;
 use wire::HALTED_MAX;
@@ -62,6 +64,8 @@ pub(crate) struct Scrub {
     ctx: Arc<Context>,
     groups: Arc<Groups>,
     recovery: Arc<Recovery>,
+    hibernation: Arc<Hibernation>,
+    safety: Arc<Safety>,
     /// Distinguishes this process from earlier ones on this node, whose reports are void.
     process: u64,
     state: Mutex<State>,
@@ -88,7 +92,12 @@ struct State {
 }
 
 impl Scrub {
-    pub(crate) fn new(groups: &Arc<Groups>, recovery: &Arc<Recovery>) -> Arc<Scrub> {
+    pub(crate) fn new(
+        groups: &Arc<Groups>,
+        recovery: &Arc<Recovery>,
+        hibernation: &Arc<Hibernation>,
+        safety: &Arc<Safety>,
+    ) -> Arc<Scrub> {
         // Without its progress, a node only begins a new pass.
         let stored = groups.ctx.store.fact(PROGRESS_FACT).ok().flatten();
         let progress = stored.and_then(|bytes| Progress::decode(&bytes));
@@ -96,6 +105,8 @@ impl Scrub {
             ctx: Arc::clone(&groups.ctx),
             groups: Arc::clone(groups),
             recovery: Arc::clone(recovery),
+            hibernation: Arc::clone(hibernation),
+            safety: Arc::clone(safety),
             process: accord_runtime::random(),
             state: Mutex::new(State {
                 progress: progress.unwrap_or_default(),

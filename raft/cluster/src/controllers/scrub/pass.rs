@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use accord_machine::DIRECTORY;
 use accord_machine::directory;
-use accord_machine::directory::moves;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
+use accord_transport::Peer;
 use tokio::sync::watch;
 
 use super::Scrub;
@@ -23,6 +23,8 @@ use super::wire::Pass;
 use super::wire::Phase;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::controllers::completeness;
+use crate::controllers::completeness::PAGE;
 use crate::controllers::runner;
 use crate::controllers::runner::Controller;
 use crate::controllers::runner::Next;
@@ -132,6 +134,11 @@ impl Scrub {
             });
             return Ok(());
         }
+        if pass.next_group.is_multiple_of(PAGE as u64) {
+            let peers = Vec::from_iter(self.ctx.peers().iter().map(Peer::node));
+            let page = pass.next_group..end.min(pass.next_group + PAGE as u64);
+            self.hibernation.compare(page, &peers).await?;
+        }
         let (scrub, next_group) = (
             Arc::clone(self),
             end.min(pass.next_group + GROUPS_MAX as u64),
@@ -191,8 +198,6 @@ impl Scrub {
         if id == DIRECTORY {
             return Ok(self.ctx.nodes());
         }
-        let found =
-            moves::placed_channel(&self.ctx.directory_rows(), id.0).map_err(storage_error)?;
-        Ok(found.map_or_else(Vec::new, |(_, placement)| placement.voters))
+        Ok(completeness::voters(&self.ctx, id)?.unwrap_or_default())
     }
 }

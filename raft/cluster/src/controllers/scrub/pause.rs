@@ -1,7 +1,9 @@
-//! Restarts this node to remove its damaged files, when that loses nothing and no other node is restarting.
+//! Restarts this node to remove its damaged files, when that loses nothing, takes no group's majority away, and no
+//! other node is restarting.
 //!
 //! A node claims the turn in its report, and then reads the reports of all reachable peers. Of two nodes that do so at
-//! the same time, at least one sees the other's claim and withdraws its own.
+//! the same time, at least one sees the other's claim and withdraws its own. The safety check is repeated while the
+//! claim stands, so no two nodes rely on each other.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -31,8 +33,10 @@ use crate::controllers::runner::Next;
 
 /// The time for which more damage is collected, so that one restart repairs it all.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// The time that a restart waits for a scrub, and for peers that are down, starting or repairing replicas.
+/// The time that a restart waits for a scrub to find more damage.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// The time after which two nodes that each need a restart to complete their replicas stop waiting for each other.
+const STANDOFF_MAX: Duration = Duration::from_secs(15);
 /// The time that a restart waits for a peer that is down for its own repair.
 pub(super) const PEER_REPAIR_MAX: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,8 +52,8 @@ pub(crate) struct Pauses {
     alive_changes: watch::Receiver<u64>,
     /// The time since which damage is known.
     since: Option<Instant>,
-    /// The time since which this node waits for peers that are starting or repairing replicas.
-    waiting_since: Option<Instant>,
+    /// The time since which the safety check fails, and its last reason.
+    blocked: Option<(Instant, String)>,
     /// The halted groups that are closed.
     closed: BTreeSet<GroupId>,
     /// The damaged files at the last assessment, and the time at which to repeat one that has failed.
@@ -74,7 +78,9 @@ struct Plan {
 
 impl Pauses {
     pub(crate) async fn start(scrub: Arc<Scrub>, alive_changes: watch::Receiver<u64>) -> Self {
-        while scrub.groups.directory().is_caught_up().await.is_err() {
+        while scrub.groups.directory().is_caught_up().await.is_err()
+            && !scrub.ctx.store.is_halted(DIRECTORY)
+        {
             pause(POLL_INTERVAL).await;
         }
         lock(&scrub.state).phase = Phase::Running;
@@ -83,7 +89,7 @@ impl Pauses {
             alive_changes,
             scrub,
             since: None,
-            waiting_since: None,
+            blocked: None,
             closed: BTreeSet::new(),
             listed: Vec::new(),
             reassess_at: None,
@@ -118,7 +124,9 @@ impl Pauses {
 
     async fn close_halted(&mut self) {
         let groups = &self.scrub.groups;
-        for id in groups.ctx.store.damage().halted {
+        let halted = groups.ctx.store.damage().halted;
+        // The controllers hold the directory's replica until the process ends.
+        for id in halted.into_iter().filter(|id| *id != DIRECTORY) {
             groups.close_halted(id).await;
             if self.closed.insert(id) && groups.ctx.delivery.follows(id) {
                 sockets::start_feed(groups, id);
@@ -126,45 +134,58 @@ impl Pauses {
         }
     }
 
-    fn must_wait_for_peers(&mut self) -> bool {
-        let (ctx, now_ms) = (&self.scrub.ctx, accord_runtime::clock::now_ms());
-        let waited = self
-            .waiting_since
-            .get_or_insert_with(Instant::now)
-            .elapsed();
-        let (peers, mut must_wait) = (ctx.peers(), false);
-        let reports = &lock(&self.scrub.state).reports;
-        for peer in peers {
-            let report = reports.get(&peer.node()).cloned().unwrap_or_default();
-            let away = peer
-                .away_since_ms()
-                .map(|ms| Duration::from_millis(now_ms.saturating_sub(ms)));
-            must_wait |= match (away, report.phase) {
-                (away, Phase::Pausing) if away.is_none_or(|away| away < PEER_REPAIR_MAX) => {
-                    // That peer fetches its replicas next, and gets the whole patience for it.
-                    self.waiting_since = None;
-                    true
-                }
-                (Some(away), _) => away < PATIENCE && waited < PEER_REPAIR_MAX,
-                (None, phase) => {
-                    // The channel of a halted replica would lose a second voter during this node's restart.
-                    let goes_first = !report.halted.is_empty() && self.closed.is_empty();
-                    let is_busy = phase == Phase::Starting || report.groups_set_aside > 0;
-                    waited < PATIENCE && (is_busy || goes_first)
-                }
-            };
-        }
-        must_wait
+    /// Whether a peer has the turn, or is restarting in it.
+    fn is_peer_restarting(&self) -> bool {
+        let mut peers = self.scrub.ctx.peers().into_iter();
+        peers.any(|peer| {
+            let report = self.scrub.report_of(peer.node());
+            report.is_some_and(|it| it.phase == Phase::Pausing)
+        })
     }
 
-    /// Returns false if another node has the turn.
-    async fn restart_in_turn(&mut self, plan: Plan) -> Result<bool, ReadError> {
+    /// Whether a restart leaves every serving group a majority of complete replicas.
+    async fn is_safe(&mut self, damage: &DamageReport) -> Result<bool, ReadError> {
+        let (scrub, ctx) = (&self.scrub, &self.scrub.ctx);
+        #[cfg(feature = "sim")]
+        if crate::planted_membership::is_planted(crate::planted_membership::Bug::UnsafeRestart) {
+            return Ok(true);
+        }
+        // Waiting saves nothing if this node has stopped serving, or is about to.
+        if damage.halted.contains(&DIRECTORY) || (damage.is_stalling && !damage.blocking.is_empty())
+        {
+            return Ok(true);
+        }
+        let since = self.blocked.as_ref().map_or_else(Instant::now, |it| it.0);
+        let mut excused = ctx.nodes();
+        excused.retain(|node| since.elapsed() > STANDOFF_MAX && scrub.is_standoff(*node, damage));
+        let found = scrub.safety.without(ctx.node(), &excused).await?;
+        if found.serving == 0 {
+            return Ok(true);
+        }
+        let (reason, groups) = (found.reason(), found.serving);
+        if self.blocked.as_ref().is_none_or(|it| it.1 != reason) {
+            tracing::warn!(
+                groups,
+                "a repair waits, because groups need this node: {reason}"
+            );
+        }
+        self.blocked = Some((since, reason));
+        Ok(false)
+    }
+
+    /// Returns false if another node has the turn, or the restart is no longer safe.
+    async fn restart_in_turn(
+        &mut self,
+        plan: Plan,
+        damage: &DamageReport,
+    ) -> Result<bool, ReadError> {
         let scrub = Arc::clone(&self.scrub);
         lock(&scrub.state).phase = Phase::Pausing;
         let mut peers = scrub.ctx.peers();
         peers.retain(Peer::is_up);
-        let has_turn =
-            scrub.send_reports(&peers).await.len() == peers.len() && !self.must_wait_for_peers();
+        let has_turn = scrub.send_reports(&peers).await.len() == peers.len()
+            && !self.is_peer_restarting()
+            && self.is_safe(damage).await == Ok(true);
         let store = scrub.ctx.store.clone();
         let schedule = move || {
             store
@@ -199,7 +220,7 @@ impl Controller for Pauses {
         self.assess().await;
         let damage = store.damage();
         if damage.groups == 0 && damage.files.is_empty() {
-            (self.since, self.waiting_since, self.postponed) = (None, None, None);
+            (self.since, self.blocked, self.postponed) = (None, None, None);
             lock(&scrub.state).kept.clear();
             return Ok(Next::Beat(if has_level {
                 IDLE_INTERVAL
@@ -225,25 +246,29 @@ impl Controller for Pauses {
             || (is_collecting && !is_urgent)
             || damage.files != self.listed
             || self.postponed.as_ref().is_some_and(is_postponed)
-            || self.must_wait_for_peers()
+            || self.is_peer_restarting()
         {
             return Ok(Next::after(POLL_INTERVAL));
+        }
+        let began = Instant::now();
+        if !self.is_safe(&damage).await? {
+            return Ok(Next::after(POLL_INTERVAL.max(began.elapsed())));
         }
         let affected = self.assessed.values().flatten().chain(&damage.malformed);
         let kept = scrub.without_copy(affected.copied().collect()).await?;
         // A peer that has begun its own restart meanwhile may have an intact replica, but could not answer.
         let has_link_changed = self.alive_changes.borrow().has_changed();
-        if !kept.is_empty() && (has_link_changed || self.must_wait_for_peers()) {
+        if !kept.is_empty() && (has_link_changed || self.is_peer_restarting()) {
             return Ok(Next::after(POLL_INTERVAL));
         }
         let plan = Plan::new(&damage, &self.assessed, &kept, has_peers);
         lock(&scrub.state).kept = kept.into_iter().collect();
         if plan == Plan::default() || !scrub.could_start_again().await? {
-            self.waiting_since = None;
+            self.blocked = None;
             self.postponed = Some((damage, Instant::now() + recheck_after));
             return Ok(Next::after(POLL_INTERVAL));
         }
-        Ok(match self.restart_in_turn(plan).await? {
+        Ok(match self.restart_in_turn(plan, &damage).await? {
             true => Next::Never,
             // Two nodes that have both withdrawn must not collide again.
             false => Next::after(POLL_INTERVAL * (1 + (accord_runtime::random() % 4) as u32)),
@@ -289,6 +314,22 @@ impl Plan {
 }
 
 impl Scrub {
+    /// Whether this node and a peer each have replicas that count again only after a restart: halted ones, or those
+    /// whose rows in the directory are unreadable.
+    fn is_standoff(&self, node: NodeId, damage: &DamageReport) -> bool {
+        let (ctx, is_own) = (&self.ctx, node == self.ctx.node());
+        let is_rejoining = ctx.vitals.of(node).is_some_and(|it| it.unrecovered > 0);
+        let report = self.report_of(node).filter(|_| !is_own && !is_rejoining);
+        report.is_some_and(|it| {
+            let is_stuck_here = !damage.halted.is_empty()
+                || (ctx.store.is_damaged(DIRECTORY) && it.halted.is_empty());
+            is_stuck_here
+                && ctx.is_available(node)
+                && it.groups_damaged > 0
+                && it.groups_set_aside == 0
+        })
+    }
+
     async fn could_start_again(self: &Arc<Self>) -> Result<bool, ReadError> {
         let scrub = Arc::clone(self);
         blocking(move || Ok(scrub.may_restart.get().is_none_or(|check| check()))).await

@@ -1,0 +1,115 @@
+//! Counts what groups keep without one node. Pure.
+
+use std::collections::BTreeMap;
+
+use accord_consensus::quorum;
+use accord_transport::NodeId;
+use bincode::Decode;
+use bincode::Encode;
+
+use crate::controllers::completeness::Gap;
+
+/// A group with fewer voters survives no failure, so nothing can wait for it.
+pub(super) const VOTERS_MIN: usize = 3;
+
+/// The state of a node's groups without that node. Peers exchange it, so the fields are fixed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Redundancy {
+    /// The groups of three or more voters that would lack a majority of complete replicas.
+    pub without_majority: u64,
+    /// Those of them that can serve now.
+    pub(crate) serving: u64,
+    /// The groups of one or two voters.
+    pub small: u64,
+    /// The groups of any size that would have no complete replica.
+    pub(crate) without_copy: u64,
+    /// One reason for each other node that is incomplete in a group without a majority.
+    obstacles: BTreeMap<NodeId, Gap>,
+}
+
+impl Redundancy {
+    /// Describes why groups would lack a majority.
+    pub fn reason(&self) -> String {
+        let describe = |(node, gap): (&NodeId, &Gap)| match gap {
+            Gap::Down => format!("node {node} is down"),
+            Gap::Silent => format!("node {node} does not respond"),
+            Gap::Restarting => format!("node {node} is restarting for a repair"),
+            Gap::DiskFull => format!("the disk of node {node} is full"),
+            Gap::Recovering => format!("node {node} is still fetching replicas"),
+            Gap::Halted => format!("damage has stopped replicas on node {node}"),
+            Gap::Behind => format!("node {node} is catching up"),
+        };
+        Vec::from_iter(self.obstacles.iter().map(describe)).join(", and ")
+    }
+
+    /// Counts one group, given the gap of each voter.
+    pub(super) fn add(&mut self, node: NodeId, replicas: &BTreeMap<NodeId, Option<Gap>>) {
+        if !replicas.contains_key(&node) {
+            return;
+        }
+        let others = || replicas.iter().filter(|(voter, _)| **voter != node);
+        let complete = others().filter(|(_, gap)| gap.is_none()).count();
+        self.without_copy += u64::from(complete == 0);
+        let majority = quorum(replicas.len());
+        if replicas.len() < VOTERS_MIN {
+            self.small += 1;
+        } else if complete < majority {
+            // A node that is silent may only be slow.
+            let can_serve = |gap: &&Option<Gap>| {
+                matches!(
+                    gap,
+                    None | Some(Gap::Behind | Gap::Silent | Gap::Restarting)
+                )
+            };
+            self.without_majority += 1;
+            self.serving += u64::from(replicas.values().filter(can_serve).count() >= majority);
+            (self.obstacles).extend(others().filter_map(|(voter, gap)| Some((*voter, (*gap)?))));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OK: Option<Gap> = None;
+    const DOWN: Option<Gap> = Some(Gap::Down);
+
+    /// The voters are numbered from 1, and node 1 stops.
+    fn without_first(gaps: &[Option<Gap>]) -> Redundancy {
+        let mut found = Redundancy::default();
+        found.add(1, &(1..).zip(gaps.iter().copied()).collect());
+        found
+    }
+
+    #[test]
+    fn a_group_needs_a_majority_of_complete_replicas_among_the_others() {
+        // The counts are those without a majority, serving, small, and without a copy.
+        for (gaps, expected) in [
+            (&[OK, OK, OK][..], [0, 0, 0, 0]),
+            (&[Some(Gap::Halted), OK, OK], [0, 0, 0, 0]),
+            (&[OK, OK, DOWN], [1, 1, 0, 0]),
+            (&[OK, Some(Gap::Behind), DOWN], [1, 1, 0, 1]),
+            (&[OK, Some(Gap::Recovering), DOWN], [1, 0, 0, 1]),
+            (&[Some(Gap::Halted), OK, DOWN], [1, 0, 0, 0]),
+            (&[OK, OK, OK, DOWN], [1, 1, 0, 0]),
+            (&[OK, OK, OK, OK, DOWN], [0, 0, 0, 0]),
+            (&[OK, OK], [0, 0, 1, 0]),
+            (&[OK, DOWN], [0, 0, 1, 1]),
+            (&[OK], [0, 0, 1, 1]),
+            (&[], [0, 0, 0, 0]),
+        ] {
+            let it = without_first(gaps);
+            let counts = [it.without_majority, it.serving, it.small, it.without_copy];
+            assert_eq!(counts, expected, "{gaps:?}");
+        }
+    }
+
+    #[test]
+    fn the_reason_names_the_other_nodes_and_the_encoding_is_stable() {
+        let found = without_first(&[DOWN, DOWN, Some(Gap::Behind)]);
+        assert_eq!(found.reason(), "node 2 is down, and node 3 is catching up");
+        let bytes = accord_transport::codec::encode(&found);
+        assert_eq!(bytes, [1, 0, 0, 1, 2, 2, 0, 3, 6]);
+    }
+}
