@@ -125,6 +125,12 @@ impl Nodes {
         &self.all[self.current.get()]
     }
 
+    /// Sends the following requests to the next node.
+    pub fn switch(&self) {
+        self.current().disconnect();
+        self.current.set((self.current.get() + 1) % self.all.len());
+    }
+
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
@@ -231,10 +237,7 @@ impl Retry<'_> {
         let nodes = self.nodes;
         let failure = format!("{}: {error}", nodes.current().url);
         self.failures.insert(nodes.current.get(), failure.clone());
-        nodes.current().disconnect();
-        nodes
-            .current
-            .set((nodes.current.get() + 1) % nodes.all.len());
+        nodes.switch();
         if self.failures.len() < nodes.all.len() {
             return Ok(Duration::ZERO);
         }

@@ -25,6 +25,8 @@ pub struct ReadRequest {
     pub entries: bool,
     #[serde(default)]
     pub base: bool,
+    #[serde(default)]
+    pub skip_unreadable: bool,
 }
 
 /// A group with its position in the previous backup.

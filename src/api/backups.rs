@@ -51,6 +51,7 @@ pub async fn read(
         groups: request.groups.iter().map(Group::wanted).collect(),
         entries: request.entries,
         base: request.base,
+        skip_unreadable: request.skip_unreadable,
     };
     let frames = app.node.read_backup(request).await.map_err(problem)?;
     let pieces = stream::unfold(frames, |mut frames| async {

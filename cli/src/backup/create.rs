@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use std::time::Instant;
 
 use accord_raft::backup::GROUPS_MAX;
 use accord_raft::backup::Position;
@@ -43,6 +44,8 @@ const CHAIN_AGE_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1_000;
 const INCREMENTS_MAX: usize = 200;
 /// Longer than a node waits for another, so that the node's own error arrives first.
 const STALL_TIMEOUT: Duration = Duration::from_secs(40);
+/// The pause before unreadable channels are asked for again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between reports of progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -67,6 +70,7 @@ struct Summary {
     ended: u64,
     /// The number of channels whose data the backup stores.
     channels: u64,
+    unreadable_channels: u64,
     bytes: u64,
 }
 
@@ -79,6 +83,8 @@ struct Previous {
     /// The files whose existence would mark one of these backups as damaged.
     markers: BTreeSet<String>,
     is_due_for_full: bool,
+    /// Whether the newest one has all channels.
+    is_complete: bool,
 }
 
 /// One backup in progress.
@@ -87,8 +93,10 @@ struct Run<'a> {
     previous: Option<Previous>,
     writer: Writer<'a>,
     records: Vec<Record>,
+    /// The groups that the last pass could not read, with the reasons.
+    unreadable: BTreeMap<u64, String>,
     line: StatusLine,
-    reported_at: std::time::Instant,
+    reported_at: Instant,
 }
 
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
@@ -126,8 +134,9 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         previous,
         writer: Writer::new(target, manifest),
         records: Vec::new(),
+        unreadable: BTreeMap::new(),
         line: StatusLine::new(),
-        reported_at: std::time::Instant::now(),
+        reported_at: Instant::now(),
     };
     let (stored, manifest) = (run.store(target).await, &run.writer.manifest);
     stored.map_err(|error| abandon(target, manifest, false, error))?;
@@ -136,7 +145,13 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
     // If other backups have overtaken this one, a prune may have deleted its files just before the commit.
     let present = manifest.check_sizes(target);
     present.inspect_err(|error| damage::record(target, error))?;
-    let summary = run.summary();
+    let (summary, manifest) = (run.summary(), manifest.clone());
+    drop(run);
+    if !manifest.is_complete() {
+        // A closed output must not turn this into a success.
+        let _ = output.print(&summary, || summary.to_text());
+        return Err(Error::Unavailable(manifest.unreadable_text()));
+    }
     let finish = FinishRequest {
         began: summary.began,
     };
@@ -146,7 +161,6 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
             "the backup is complete, but the cluster's metric does not show it: {error}"
         ));
     }
-    drop(run);
     output.print(&summary, || summary.to_text())
 }
 
@@ -177,6 +191,7 @@ fn previous(history: &History<'_>, begun: &Begun) -> Result<Option<Previous>, Er
     let mut previous = Previous {
         is_due_for_full: chain.len() > INCREMENTS_MAX
             || begun.timestamp.saturating_sub(chain[0].began) > CHAIN_AGE_MS_MAX,
+        is_complete: chain.last().is_some_and(|it| it.is_complete()),
         markers: chain
             .iter()
             .map(|it| damage::marker(&it.folder()))
@@ -221,10 +236,8 @@ fn abandon(target: &Target, own: &Manifest, may_arrive: bool, error: Error) -> E
 impl Run<'_> {
     /// Writes all files except the manifest.
     async fn store(&mut self, target: &Target) -> Result<(), Error> {
-        let end = self.writer.manifest.groups;
-        for first in (1..end).step_by(GROUPS_MAX) {
-            self.read((first..end).take(GROUPS_MAX).collect()).await?;
-        }
+        self.read_channels(1..self.writer.manifest.groups).await?;
+        self.retry_unreadable().await?;
         // The directory comes last, so that it lists every channel that was read.
         self.read(BTreeSet::from([0])).await?;
         let ended = begin(self.nodes).await?;
@@ -236,7 +249,10 @@ impl Run<'_> {
             ));
         }
         (manifest.ended, manifest.feature_level) = (ended.timestamp, ended.feature_level);
-        manifest.continuous = self.previous.is_some() && !self.records.iter().any(Record::has_gap);
+        manifest.set_unreadable(std::mem::take(&mut self.unreadable));
+        manifest.continuous = manifest.is_complete()
+            && self.previous.as_ref().is_some_and(|it| it.is_complete)
+            && !self.records.iter().any(Record::has_gap);
         manifest.catalog = catalog::write(target, manifest, &self.records)?;
         // The number is free again if other backups have overtaken this one, and were pruned.
         let is_later = |name: &String| Manifest::number_of(name) >= Some(manifest.number);
@@ -251,6 +267,35 @@ impl Run<'_> {
             return Err(Error::Backup(format!(
                 "an earlier backup in {target} was found damaged meanwhile. Run the command again for a full backup"
             )));
+        }
+        Ok(())
+    }
+
+    async fn read_channels(&mut self, mut groups: impl Iterator<Item = u64>) -> Result<(), Error> {
+        loop {
+            let batch: BTreeSet<u64> = groups.by_ref().take(GROUPS_MAX).collect();
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.read(batch).await?;
+        }
+    }
+
+    /// Asks for the unreadable channels again, until no node has read one of them for `--timeout`. So an election or
+    /// one damaged replica does not make a backup incomplete.
+    async fn retry_unreadable(&mut self) -> Result<(), Error> {
+        let (mut since, mut passes) = (Instant::now(), 0);
+        while !self.unreadable.is_empty()
+            && (since.elapsed() < self.nodes.timeout() || passes < self.nodes.all().len())
+        {
+            accord_raft::pause(RETRY_INTERVAL).await;
+            self.nodes.switch();
+            let groups = std::mem::take(&mut self.unreadable);
+            self.read_channels(groups.keys().copied()).await?;
+            passes += 1;
+            if self.unreadable.len() < groups.len() {
+                (since, passes) = (Instant::now(), 0);
+            }
         }
         Ok(())
     }
@@ -282,6 +327,8 @@ impl Run<'_> {
                 .collect(),
             entries: self.previous.is_some(),
             base: self.writer.manifest.full,
+            // Nothing can be restored without the directory.
+            skip_unreadable: !groups.contains(&0),
         };
         let request = Request::write(Method::POST, "api/cluster/backups/read").json(&body);
         let mut response = self.nodes.current().send(&request).await?;
@@ -299,6 +346,14 @@ impl Run<'_> {
             match (&frame, open) {
                 (Frame::Failed(reason), _) => return Err(Error::Unavailable(reason.clone())),
                 (Frame::Done, None) => return Ok(()),
+                (Frame::Unreadable { group, reason }, _)
+                    if groups.contains(group)
+                        && open.is_none_or(|it: Record| it.header.group == *group) =>
+                {
+                    groups.remove(group);
+                    open = None;
+                    self.unreadable.insert(*group, reason.clone());
+                }
                 (Frame::Header(header), None) if groups.contains(&header.group) => {
                     let (part, offset) = self.writer.append(&frame)?;
                     open = Some(Record {
@@ -334,7 +389,7 @@ impl Run<'_> {
 
     fn report(&mut self, group: Option<&u64>) {
         if self.reported_at.elapsed() >= REPORT_INTERVAL {
-            self.reported_at = std::time::Instant::now();
+            self.reported_at = Instant::now();
             let manifest = &self.writer.manifest;
             let total = manifest.groups.saturating_sub(1);
             let done = group
@@ -358,6 +413,7 @@ impl Run<'_> {
             began: manifest.began,
             ended: manifest.ended,
             channels: headers.filter(|it| it.group != 0 && !it.is_deleted).count() as u64,
+            unreadable_channels: manifest.unreadable.len() as u64,
             bytes: manifest.bytes(),
         }
     }
@@ -370,8 +426,12 @@ fn malformed(error: Malformed) -> Error {
 impl Summary {
     fn to_text(&self) -> String {
         let kind = if self.full { "full" } else { "incremental" };
+        let contents = match self.unreadable_channels {
+            0 => "holds everything",
+            _ => "is incomplete, and holds only the readable channels",
+        };
         let mut text = format!(
-            "Backup {} ({kind}) holds everything up to {}. It wrote {}, for {}.",
+            "Backup {} ({kind}) {contents} up to {}. It wrote {}, for {}.",
             self.backup,
             time_text(self.began),
             size_text(self.bytes),

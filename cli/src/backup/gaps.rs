@@ -1,7 +1,8 @@
 //! Names the channels that cannot reach the time of a restore or an export, and asks for consent to an earlier state.
 //!
-//! A group has a *gap* between two backups if the cluster no longer had all its entries when the second one ran.
-//! Consent never changes the restored data: without it, the command fails.
+//! A group has a *gap* between two backups if the cluster no longer had all its entries when the second one ran, or
+//! if one of them could not read it. Consent never changes the restored data: without it, the command fails. A whole
+//! backup needs consent only for a channel that would be empty.
 
 use accord_raft::machine::Channel;
 use accord_raft::machine::DIRECTORY;
@@ -40,6 +41,15 @@ pub enum Needed {
     Channel([u8; 16]),
 }
 
+/// The needed parts that cannot reach the time.
+#[derive(Default)]
+struct Behind {
+    channels: u64,
+    /// The number of those channels that have no earlier state.
+    empty: u64,
+    has_directory: bool,
+}
+
 impl Gaps<'_> {
     /// For a server or a channel, a gap in the directory matters only if they differ at its two ends.
     pub fn check(&self, needed: Needed) -> Result<(), Error> {
@@ -64,7 +74,19 @@ impl Gaps<'_> {
             return Ok(());
         }
         let context = "cannot tell which channels reach that time (--nearest-earlier accepts an earlier state)";
-        let behind = match named.map_err(|error| error.context(context))? {
+        let behind = named.map_err(|error| error.context(context))?;
+        if self.selection.cut.is_none() {
+            return match behind.empty {
+                0 => Ok(()),
+                count => Err(Error::Input(format!(
+                    "backup {} lacks {} with no earlier state. Add --nearest-earlier to accept the state named \
+                     above, with everything else as in that backup",
+                    self.selection.last().number,
+                    counted(count, "channel")
+                ))),
+            };
+        }
+        let behind = match (behind.channels, behind.has_directory) {
             (0, false) => return Ok(()),
             (0, true) => "the directory".to_owned(),
             (count, false) => counted(count, "channel"),
@@ -78,9 +100,8 @@ impl Gaps<'_> {
         )))
     }
 
-    /// Prints a line for each needed channel that cannot reach the time. Returns their number, and whether another
-    /// needed part of the directory cannot.
-    fn name_channels(&self, needed: Needed, scratch: &Scratch) -> Result<(u64, bool), Error> {
+    /// Prints a line for each needed channel that cannot reach the time.
+    fn name_channels(&self, needed: Needed, scratch: &Scratch) -> Result<Behind, Error> {
         let is_wanted = |channel: &Channel| match needed {
             Needed::Cluster => true,
             Needed::Server(id) => channel.server == id,
@@ -88,7 +109,7 @@ impl Gaps<'_> {
         };
         let restored = Directory::load(self.target, self.selection, scratch)?;
         let later = self.directory_after_gap(scratch)?;
-        let mut count = 0;
+        let mut behind = Behind::default();
         for group in 1..later.as_ref().unwrap_or(&restored).groups()? {
             let found =
                 |directory: &Directory| directory.channel(group).map(|it| it.filter(is_wanted));
@@ -103,6 +124,11 @@ impl Gaps<'_> {
             ) {
                 (Some(channel), Some(state), _) => {
                     (&restored, channel, format!("is known only as of {state}"))
+                }
+                (Some(channel), None, _) if self.outline.gaps.contains_key(&group) => {
+                    behind.empty += 1;
+                    let cause = "is known only as empty: no usable backup has its messages";
+                    (&restored, channel, cause.to_owned())
                 }
                 (Some(channel), None, Some((later, changed)))
                     if restored.properties(&channel)? != later.properties(&changed)? =>
@@ -124,9 +150,9 @@ impl Gaps<'_> {
             };
             let server = directory.server_name(&channel)?;
             note(&format!("{server:?} / {:?} {cause}", channel.name));
-            count += 1;
+            behind.channels += 1;
         }
-        let lacks_directory = match (&later, needed) {
+        behind.has_directory = match (&later, needed) {
             (None, _) | (_, Needed::Channel(_)) => false,
             (Some(_), Needed::Cluster) => true,
             (Some(later), Needed::Server(id)) => {
@@ -134,7 +160,7 @@ impl Gaps<'_> {
                 after.is_some() && after != restored.server_properties(id)?
             }
         };
-        Ok((count, lacks_directory))
+        Ok(behind)
     }
 
     /// Returns the first known directory after the time, if the directory has a gap.

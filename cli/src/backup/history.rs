@@ -104,6 +104,37 @@ impl<'a> History<'a> {
         }
     }
 
+    /// Lists the backups that lack a channel, oldest first.
+    pub fn incomplete(&self) -> impl DoubleEndedIterator<Item = &Manifest> {
+        let readable = self.manifests.values().flatten();
+        readable.filter(|it| !it.is_complete())
+    }
+
+    /// Finds the *fallback* of each group that `manifest` lacks: the newest earlier backup that does not lack it, among
+    /// those that are `usable`. Some groups may have none.
+    pub fn fallbacks(
+        &self,
+        manifest: &Manifest,
+        is_usable: impl Fn(u64) -> bool,
+    ) -> Vec<(&Manifest, BTreeSet<u64>)> {
+        let (mut left, mut found) = (manifest.unreadable.clone(), Vec::new());
+        for (number, earlier) in self.manifests.range(..manifest.number).rev() {
+            if let Ok(earlier) = earlier
+                && !left.is_subset(&earlier.unreadable)
+                && is_usable(*number)
+            {
+                found.push((earlier, &left - &earlier.unreadable));
+                left = &left & &earlier.unreadable;
+            }
+        }
+        found
+    }
+
+    /// Whether no file of this backup is left. A prune leaves such holes after a fallback.
+    pub fn is_pruned(&self, number: u64) -> bool {
+        !self.manifests.contains_key(&number) && self.folders.iter().all(|(it, _)| *it != number)
+    }
+
     /// Lists the pairs of consecutive backups that have the same era and no known damage.
     pub fn steps(&self) -> impl Iterator<Item = (&Manifest, &Manifest)> {
         let sound = |number| self.sound_chain(number).ok()?.pop();

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::history::History;
+use super::manifest::Manifest;
 use super::partial;
 use super::partial::Partial;
 use super::size_text;
@@ -19,6 +20,8 @@ struct Listing<'a> {
     backups: Vec<Backup<'a>>,
     restorable: Vec<Interval>,
     partly_restorable: Vec<Partial>,
+    #[serde(skip)]
+    last_incomplete: Option<&'a Manifest>,
 }
 
 #[derive(Serialize)]
@@ -29,6 +32,7 @@ struct Backup<'a> {
     began: u64,
     ended: u64,
     bytes: u64,
+    unreadable_channels: u64,
 }
 
 #[derive(Serialize)]
@@ -52,6 +56,7 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
                 began: manifest.began,
                 ended: manifest.ended,
                 bytes: manifest.bytes(),
+                unreadable_channels: manifest.unreadable.len() as u64,
             }),
             Err(error) => {
                 note(&format!("backup {number}: {error}"));
@@ -64,6 +69,7 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
         backups,
         restorable: intervals.map(|(from, to)| Interval { from, to }).collect(),
         partly_restorable: partial::find(&history),
+        last_incomplete: history.incomplete().next_back(),
     };
     output.print(&listing, || listing.to_text())?;
     match unusable {
@@ -82,7 +88,10 @@ impl Listing<'_> {
             let (began, ended) = (time_text(it.began), time_text(it.ended));
             [
                 it.backup.to_string(),
-                kind.to_owned(),
+                match it.unreadable_channels {
+                    0 => kind.to_owned(),
+                    count => format!("{kind}, lacks {}", counted(count, "channel")),
+                },
                 began,
                 ended,
                 size_text(it.bytes),
@@ -103,6 +112,9 @@ impl Listing<'_> {
         }
         for partial in &self.partly_restorable {
             text += &format!("\n{}", partial.to_text());
+        }
+        if let Some(manifest) = self.last_incomplete {
+            text += &format!("\n{}", manifest.unreadable_text());
         }
         text
     }

@@ -1,5 +1,7 @@
 //! The manifest of one backup, and the compressed files that it lists.
 
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::io::Write as _;
 
@@ -15,13 +17,19 @@ use serde_json::value::RawValue;
 
 use super::target::Target;
 use crate::error::Error;
+use crate::output::counted;
+use crate::output::printable;
 
 pub const FORMAT: u32 = 1;
+/// The format of a backup that lacks channels. A program that would not notice them refuses it.
+const FORMAT_INCOMPLETE: u32 = 2;
+/// The maximum number of unreadable channels that a manifest names. Every command reads all manifests.
+const REASONS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Manifest {
     pub format: u32,
-    /// Backups are numbered from 1, without gaps.
+    /// Backups are numbered consecutively from 1.
     pub number: u64,
     /// Tells the folders of concurrent attempts apart.
     pub id: uuid::Uuid,
@@ -41,6 +49,12 @@ pub struct Manifest {
     pub groups: u64,
     pub catalog: Stored,
     pub parts: Vec<Stored>,
+    /// The groups that could not be read.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreadable: BTreeSet<u64>,
+    /// The names of the first of them, each with the cause.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reasons: Vec<String>,
 }
 
 /// The size and checksum of a file.
@@ -107,6 +121,29 @@ impl Manifest {
             .sum()
     }
 
+    pub fn is_complete(&self) -> bool {
+        self.unreadable.is_empty()
+    }
+
+    /// Records the groups that could not be read, with the reasons.
+    pub fn set_unreadable(&mut self, reasons: BTreeMap<u64, String>) {
+        self.unreadable = reasons.keys().copied().collect();
+        self.reasons = reasons.into_values().take(REASONS_MAX).collect();
+        if !self.is_complete() {
+            self.format = FORMAT_INCOMPLETE;
+        }
+    }
+
+    /// Names the channels that an incomplete backup lacks.
+    pub fn unreadable_text(&self) -> String {
+        let count = counted(self.unreadable.len() as u64, "channel");
+        let mut text = format!("{count}: {}", self.reasons.join("; "));
+        if let more @ 1.. = self.unreadable.len().saturating_sub(self.reasons.len()) {
+            text += &format!("; and {more} more");
+        }
+        printable(&format!("Backup {} lacks {text}.", self.number))
+    }
+
     /// Checks that the files exist and have their sizes, without reading them.
     pub fn check_sizes(&self, target: &Target) -> Result<(), Error> {
         let sizes = target.sizes(&self.folder())?;
@@ -129,9 +166,9 @@ impl Manifest {
             return Err(target.damaged(&name, "its checksum does not match"));
         }
         let Version { format } = serde_json::from_str(text).map_err(damaged)?;
-        if format != FORMAT {
+        if !(FORMAT..=FORMAT_INCOMPLETE).contains(&format) {
             return Err(Error::Backup(format!(
-                "backup {number} in {target} has format {format}, and this program reads format {FORMAT}: use a newer version"
+                "backup {number} in {target} has format {format}, and this program reads formats up to {FORMAT_INCOMPLETE}: use a newer version"
             )));
         }
         let manifest: Manifest = serde_json::from_str(text).map_err(damaged)?;
@@ -197,4 +234,23 @@ impl Stored {
 
 fn sha256(bytes: &[u8]) -> String {
     HEXLOWER.encode(digest::digest(&digest::SHA256, bytes).as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A backup's manifest after its `format`, without the closing brace.
+    const FIELDS: &str = r#""number":0,"id":"00000000-0000-0000-0000-000000000000","cluster":"","cluster_id":"","era":"","feature_level":0,"began":0,"ended":0,"full":false,"continuous":false,"groups":0,"catalog":{"bytes":0,"sha256":""},"parts":[]"#;
+
+    #[test]
+    fn golden() {
+        let complete = format!(r#"{{"format":1,{FIELDS}}}"#);
+        let incomplete = format!(r#"{{"format":2,{FIELDS},"unreadable":[7],"reasons":["no"]}}"#);
+        let mut manifest: Manifest = serde_json::from_str(&complete).unwrap();
+        manifest.set_unreadable(BTreeMap::new());
+        assert_eq!(serde_json::to_string(&manifest).unwrap(), complete);
+        manifest.set_unreadable(BTreeMap::from([(7, "no".to_owned())]));
+        assert_eq!(serde_json::to_string(&manifest).unwrap(), incomplete);
+    }
 }

@@ -5,6 +5,7 @@
 //! - No file changes after it was written.
 //! - Every byte is checked against a checksum before it is used, and every error names its file.
 //! - No increment builds on a backup that is known to be damaged.
+//! - A backup that lacks a channel is no success, and no restore passes over that channel in silence.
 
 pub mod catalog;
 mod create;

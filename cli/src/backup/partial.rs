@@ -58,7 +58,8 @@ pub fn find(history: &History<'_>) -> Vec<Partial> {
             continue;
         };
         let gaps = records.iter().filter(|it| it.has_gap());
-        let groups: BTreeSet<u64> = gaps.map(|it| it.header.group).collect();
+        let mut groups: BTreeSet<u64> = gaps.map(|it| it.header.group).collect();
+        groups.extend(previous.unreadable.union(&next.unreadable));
         let extended = found.pop_if(|it| it.last_backup == previous.number && it.groups == groups);
         found.push(Partial {
             from: extended.map_or(previous.ended, |it| it.from),

@@ -46,8 +46,8 @@ pub struct Options {
     /// Restore the state at this time, such as 2026-05-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
-    /// Accept the nearest earlier state of the channels that cannot reach that time
-    #[arg(long, requires = "at", conflicts_with = "backup")]
+    /// Accept the nearest earlier state of the channels that cannot reach that time or backup
+    #[arg(long)]
     nearest_earlier: bool,
     /// Restore this backup [default: the newest]
     #[arg(long, value_name = "NUMBER", conflicts_with = "at")]
@@ -135,13 +135,13 @@ fn restore_node(options: &Options) -> Result<(), Error> {
         confirm().map_err(|error| Error::Backup(error.to_string()))?;
     }
     let restored = load(settings, &selection, &outline, &target)?;
-    let same = match selection.cut {
-        Some((time_ms, _)) if options.nearest_earlier => {
-            format!("--at {} --nearest-earlier", time_text(time_ms))
-        }
+    let mut same = match selection.cut {
         Some((time_ms, _)) => format!("--at {}", time_text(time_ms)),
         None => format!("--backup {}", selection.last_whole().number),
     };
+    if options.nearest_earlier {
+        same += " --nearest-earlier";
+    }
     OUTPUT.write(&format!(
         "\nDone. Node {} holds {} of {}. Restore any other nodes with {same}, start all, check the data, and then \
          run `accord cluster resume`.\n",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use accord_raft::backup::frame::Header;
 use accord_raft::restore::Load;
@@ -18,6 +19,10 @@ pub struct Selection<'a> {
     pub chain: Vec<&'a Manifest>,
     /// The time of the restore, and the later backups whose entries lead up to it.
     pub cut: Option<(u64, Vec<&'a Manifest>)>,
+    /// For each group that the last whole backup lacks, the numbers of its fallback's chain, if it has one.
+    fallbacks: BTreeMap<u64, RangeInclusive<u64>>,
+    /// The backups before `chain` that only those groups need.
+    older: BTreeMap<u64, &'a Manifest>,
 }
 
 /// The result of a first pass over the catalogs. They are read again one at a time, to bound the memory.
@@ -27,16 +32,35 @@ pub struct Outline {
     bases: BTreeMap<u64, u64>,
     /// The groups that a backup after the time of the restore found deleted.
     pub deleted_later: BTreeSet<u64>,
-    /// The groups that cannot reach the time of the restore, each with the last backup before its gap.
+    /// The groups that cannot reach the time of the restore, each with the last backup before its gap, or 0.
     pub gaps: BTreeMap<u64, u64>,
     pub segments: u64,
 }
 
 impl<'a> Selection<'a> {
     pub fn whole(history: &'a History<'_>, number: u64) -> Result<Selection<'a>, Error> {
+        let (chain, last) = (history.chain(number)?, history.get(number)?);
+        let first = chain[0].number;
+        let (mut fallbacks, mut older) = (BTreeMap::new(), BTreeMap::new());
+        // The restore reads its own chain in any case, and checks each file.
+        let is_usable = |number| number >= first || history.sound_chain(number).is_ok();
+        for (fallback, groups) in history.fallbacks(last, is_usable) {
+            // A recovery can reuse the numbers of groups.
+            if fallback.era != last.era || groups.first() >= Some(&fallback.groups) {
+                continue;
+            }
+            let needed = history.chain(fallback.number)?;
+            let numbers = needed[0].number..=fallback.number;
+            let existing = groups.range(..fallback.groups);
+            fallbacks.extend(existing.map(|group| (*group, numbers.clone())));
+            let before = needed.into_iter().filter(|it| it.number < first);
+            older.extend(before.map(|it| (it.number, it)));
+        }
         Ok(Selection {
-            chain: history.chain(number)?,
+            chain,
             cut: None,
+            fallbacks,
+            older,
         })
     }
 
@@ -52,8 +76,8 @@ impl<'a> Selection<'a> {
             for last_whole in history.numbers().rev().filter(is_last_before) {
                 if let Some(later) = leading_up_to(history, last_whole, time_ms, allows_gaps)? {
                     return Ok(Selection {
-                        chain: history.chain(last_whole)?,
                         cut: Some((time_ms, later)),
+                        ..Selection::whole(history, last_whole)?
                     });
                 }
             }
@@ -86,16 +110,34 @@ impl<'a> Selection<'a> {
 
     pub fn manifests(&self) -> impl Iterator<Item = &'a Manifest> + '_ {
         let later = self.cut.iter().flat_map(|(_, later)| later);
-        self.chain.iter().chain(later).copied()
+        self.older.values().chain(&self.chain).chain(later).copied()
+    }
+
+    /// Whether the restore may use this backup's segment of the group.
+    fn covers(&self, manifest: &Manifest, group: u64) -> bool {
+        match self.fallbacks.get(&group) {
+            Some(numbers) => numbers.contains(&manifest.number),
+            None => !self.older.contains_key(&manifest.number),
+        }
     }
 
     pub fn outline(&self, target: &Target) -> Result<Outline, Error> {
         let mut outline = Outline::default();
+        for group in &self.last_whole().unreadable {
+            let last = self.fallbacks.get(group).map_or(0, |it| *it.end());
+            outline.gaps.insert(*group, last);
+        }
         for manifest in self.manifests() {
             let is_whole = manifest.number <= self.last_whole().number;
+            for group in manifest.unreadable.iter().filter(|_| !is_whole) {
+                outline.gaps.entry(*group).or_insert(manifest.number - 1);
+            }
             for record in catalog::read(target, manifest)? {
                 let header = record.header;
                 outline.segments += 1;
+                if !self.covers(manifest, header.group) {
+                    continue;
+                }
                 if is_whole && header.has_base {
                     outline.bases.insert(header.group, manifest.number);
                 } else if !is_whole && header.is_deleted {
@@ -113,11 +155,8 @@ impl<'a> Selection<'a> {
 
     /// Returns the part of a segment that the restore needs: each group gets its last base, and the entries after it.
     pub fn load(&self, outline: &Outline, manifest: &Manifest, header: &Header) -> Option<Load> {
-        if outline
-            .gaps
-            .get(&header.group)
-            .is_some_and(|last| manifest.number > *last)
-        {
+        let gap = outline.gaps.get(&header.group);
+        if !self.covers(manifest, header.group) || gap.is_some_and(|last| manifest.number > *last) {
             return None;
         }
         let until_ms = self
@@ -145,6 +184,9 @@ fn leading_up_to<'a>(
 ) -> Result<Option<Vec<&'a Manifest>>, Error> {
     let mut later = Vec::new();
     for number in (last_whole..history.newest()).map(|number| number + 1) {
+        if history.is_pruned(number) {
+            break;
+        }
         let manifest = history.get(number)?;
         if manifest.era != history.get(last_whole)?.era || !(manifest.continuous || allows_gaps) {
             break;
@@ -167,6 +209,7 @@ pub fn nearest(history: &History<'_>, time_ms: u64) -> String {
     for backup in history
         .numbers()
         .filter_map(|number| history.sound_chain(number).ok()?.pop())
+        .filter(|backup| backup.is_complete())
     {
         let text = format!(
             "--backup {} (from {})",

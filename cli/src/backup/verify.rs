@@ -72,12 +72,18 @@ pub fn run(target: &Target, output: Output) -> Result<(), Error> {
         intact.len() as u64,
         intact.iter().map(|it| it.bytes()).sum(),
     );
-    output.print(&json!({ "backups": backups, "bytes": bytes }), || {
-        format!(
-            "Verified {}, {}.",
-            counted(backups, "backup"),
-            size_text(bytes)
-        )
+    let incomplete: Vec<u64> = history.incomplete().map(|it| it.number).collect();
+    let summary = json!({ "backups": backups, "bytes": bytes, "incomplete": incomplete });
+    output.print(&summary, || {
+        let (count, size) = (counted(backups, "backup"), size_text(bytes));
+        match history.incomplete().next_back() {
+            None => format!("Verified {count}, {size}."),
+            Some(last) => format!(
+                "Verified {count} ({} incomplete), {size}.\n{}",
+                incomplete.len(),
+                last.unreadable_text()
+            ),
+        }
     })
 }
 

@@ -30,8 +30,8 @@ pub struct Source {
     /// Export the state at this time, such as 2026-05-31T12:00:00Z
     #[arg(long, value_name = "TIME", requires = "from", value_parser = parse_time)]
     at: Option<u64>,
-    /// Accept the nearest earlier state of the channels that cannot reach that time
-    #[arg(long, requires = "at", conflicts_with = "backup")]
+    /// Accept the nearest earlier state of the channels that cannot reach that time or backup
+    #[arg(long, requires = "from")]
     nearest_earlier: bool,
     /// Export from this backup [default: the newest]
     #[arg(long, value_name = "NUMBER", requires = "from", conflicts_with = "at")]

@@ -114,6 +114,32 @@ fn the_timer_finds_a_node_that_joined_later() {
 }
 
 #[test]
+fn the_timer_prunes_after_an_incomplete_backup_and_fails() {
+    let prefix = TempDir::new().unwrap();
+    let (program, script) = ("bin/accord", "libexec/accord/backup");
+    let [program, script] = [program, script].map(|name| prefix.path().join(name));
+    for path in [&program, &script] {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+    }
+    symlink(SCRIPT, &script).unwrap();
+    // The real command would retry the channel for 30 seconds.
+    let stub = "#!/bin/sh\necho $2\n[ $2 = prune ] || exit $STATUS\n";
+    fs::write(&program, stub).unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).unwrap();
+    for (status, commands) in [(3, "create\nprune\n"), (2, "create\n")] {
+        let mut command = std::process::Command::new("/bin/sh");
+        command.arg(&script).env_clear();
+        command.env("STATUS", status.to_string());
+        for name in ["CONFIG", "TOKEN", "BACKUP_TARGET", "BACKUP_KEEP"] {
+            command.env(format!("ACCORD_{name}"), "unused");
+        }
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(status));
+        assert_eq!(output.stdout, commands.as_bytes());
+    }
+}
+
+#[test]
 fn root_writes_as_the_user_who_takes_the_backups() {
     const SERVICE: u32 = 4_242;
     if !rustix::process::geteuid().is_root() {

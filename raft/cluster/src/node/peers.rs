@@ -119,6 +119,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(agenda::removed::CancelRemoved, agenda::removed::serve)
         .task(sources::Survey, sources::serve)
         .inline(profiles::ExchangeProfiles, profiles::Profiles::serve)
+        .task(backup::wire::BeginSkipping, backup::holder::Holder::begin_skipping)
 }
 
 /// The service that the transport calls for requests and link events.

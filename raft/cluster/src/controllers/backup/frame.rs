@@ -21,6 +21,7 @@ const CHUNK: u8 = 3;
 const END: u8 = 4;
 const DONE: u8 = 5;
 const FAILED: u8 = 6;
+const UNREADABLE: u8 = 7;
 
 const HAS_ENTRIES: u8 = 1;
 const HAS_BASE: u8 = 2;
@@ -113,7 +114,7 @@ impl Header {
 }
 
 /// A segment is a `Header`, any number of `Entries`, any number of `Chunk`, and an `End`. A response is a series of
-/// segments, and then `Done`. `Failed` ends a response at any point.
+/// segments, and then `Done`. `Failed` ends a response at any point. `Unreadable` replaces a segment, or its rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     Header(Header),
@@ -124,6 +125,11 @@ pub enum Frame {
     End,
     Done,
     Failed(String),
+    /// Only a request that skips unreadable groups gets it, and no backup stores it.
+    Unreadable {
+        group: u64,
+        reason: String,
+    },
 }
 
 impl Frame {
@@ -139,6 +145,11 @@ impl Frame {
             Frame::End => (END, &[]),
             Frame::Done => (DONE, &[]),
             Frame::Failed(reason) => (FAILED, reason.as_bytes()),
+            Frame::Unreadable { group, reason } => {
+                encoded.put_u64_le(*group);
+                encoded.extend_from_slice(reason.as_bytes());
+                (UNREADABLE, &encoded)
+            }
         };
         out.push(kind);
         put_sized(out, body);
@@ -166,14 +177,19 @@ impl Frame {
     /// If the frame is incomplete or malformed.
     pub fn take(bytes: &mut Bytes) -> Result<Frame, Malformed> {
         let frame = bytes.split_to(Frame::size(bytes)?.ok_or(Malformed)?);
-        let body = frame.slice(PREFIX_BYTES..);
+        let mut body = frame.slice(PREFIX_BYTES..);
+        let text = |body: Bytes| String::from_utf8(body.into()).map_err(|_| Malformed);
         Ok(match frame[0] {
             HEADER => Frame::Header(Header::decode(&body)?),
             ENTRIES => Frame::Entries(body),
             CHUNK => Frame::Chunk(body),
             END if body.is_empty() => Frame::End,
             DONE if body.is_empty() => Frame::Done,
-            FAILED => Frame::Failed(String::from_utf8(body.into()).map_err(|_| Malformed)?),
+            FAILED => Frame::Failed(text(body)?),
+            UNREADABLE => Frame::Unreadable {
+                group: body.try_get_u64_le().map_err(|_| Malformed)?,
+                reason: text(body)?,
+            },
             _ => return Err(Malformed),
         })
     }
@@ -278,6 +294,15 @@ mod tests {
             segment(),
             [header.concat(), entries.concat(), vec![4, 0, 0, 0, 0]].concat()
         );
+    }
+
+    #[test]
+    fn golden_unreadable() {
+        let (group, reason) = (2, "no".to_owned());
+        let (frame, mut bytes) = (Frame::Unreadable { group, reason }, Vec::new());
+        frame.encode(&mut bytes);
+        assert_eq!(bytes, b"\x07\x0a\0\0\0\x02\0\0\0\0\0\0\0no");
+        assert_eq!(Frame::take(&mut bytes.into()), Ok(frame));
     }
 
     proptest! {

@@ -1,6 +1,8 @@
 //! Serves this node's replicas to the node that streams a backup, which may be this one.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,13 +17,13 @@ use accord_storage::Store;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use futures_util::StreamExt;
-use futures_util::TryStreamExt;
 use futures_util::stream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::GROUPS_MAX;
+use super::frame::Frame;
 use super::reader::Reader;
 use super::wire::Item;
 use super::wire::Piece;
@@ -41,6 +43,8 @@ const READS_MAX: usize = 8;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent linearizable reads. Each may wake a channel.
 const CONFIRMATIONS_MAX: usize = 16;
+/// The time for all of them. It is shorter than the timeout for a piece.
+const CONFIRMATIONS_DEADLINE: Duration = Duration::from_secs(20);
 
 pub(crate) struct Holder {
     groups: Arc<Groups>,
@@ -50,9 +54,15 @@ pub(crate) struct Holder {
     waiting: Mutex<BTreeMap<u64, Waiting>>,
 }
 
-struct Waiting {
+/// A read in progress.
+struct Reading {
     reader: Reader,
-    slot: OwnedSemaphorePermit,
+    skips: bool,
+    _slot: OwnedSemaphorePermit,
+}
+
+struct Waiting {
+    reading: Reading,
     /// Dropping it cancels the timer.
     _expiry: JoinSet<()>,
 }
@@ -94,30 +104,66 @@ impl Holder {
         _: NodeId,
         request: Read,
     ) -> Result<Piece, Rejection> {
-        let (mut reader, slot) = match request {
-            Read::Begin(items) => {
-                check_count(items.len())?;
-                let slot = Arc::clone(&self.slots).try_acquire_owned();
-                let slot = slot.map_err(|_| Rejection::from("too many backups are in progress"))?;
-                self.confirm_all(&items).await?;
-                (Reader::new(self.groups.ctx.store.clone(), items), slot)
-            }
+        match request {
+            Read::Begin(items) => self.begin(items, false).await,
             Read::Continue(number) => {
                 let waiting = lock(&self.waiting)
                     .remove(&number)
                     .ok_or("the read has expired")?;
-                (waiting.reader, waiting.slot)
+                self.next_piece(waiting.reading, Vec::new()).await
             }
+        }
+    }
+
+    /// Begins a read that skips unreadable groups.
+    pub(crate) async fn begin_skipping(
+        self: Arc<Self>,
+        _: NodeId,
+        items: Vec<Item>,
+    ) -> Result<Piece, Rejection> {
+        self.begin(items, true).await
+    }
+
+    async fn begin(
+        self: &Arc<Self>,
+        mut items: Vec<Item>,
+        skips: bool,
+    ) -> Result<Piece, Rejection> {
+        check_count(items.len())?;
+        let slot = Arc::clone(&self.slots).try_acquire_owned();
+        let slot = slot.map_err(|_| Rejection::from("too many backups are in progress"))?;
+        let (failures, mut frames) = (self.confirm_all(&items).await, Vec::new());
+        items.retain(|item| !failures.contains_key(&item.group));
+        for failure in failures {
+            skip_or_fail(&self.groups, skips, failure, &mut frames)?;
+        }
+        let reading = Reading {
+            reader: Reader::new(self.groups.ctx.store.clone(), items),
+            skips,
+            _slot: slot,
         };
-        let read =
-            accord_runtime::blocking(move || reader.next_piece().map(|frames| (reader, frames)));
-        let (reader, frames) = read.await.map_err(Rejection::of)??;
-        let next = (!reader.is_done()).then(|| self.keep(reader, slot));
+        self.next_piece(reading, frames).await
+    }
+
+    async fn next_piece(
+        self: &Arc<Self>,
+        mut reading: Reading,
+        mut frames: Vec<u8>,
+    ) -> Result<Piece, Rejection> {
+        let read = accord_runtime::blocking(move || {
+            let filled = reading.reader.fill(&mut frames);
+            (reading, frames, filled)
+        });
+        let (reading, mut frames, filled) = read.await.map_err(Rejection::of)?;
+        if let Err(failure) = filled {
+            skip_or_fail(&self.groups, reading.skips, failure, &mut frames)?;
+        }
+        let next = (!reading.reader.is_done()).then(|| self.keep(reading));
         Ok(Piece { frames, next })
     }
 
     /// Returns the number of the next request. It is random, so that no request from before a restart matches it.
-    fn keep(self: &Arc<Self>, reader: Reader, slot: OwnedSemaphorePermit) -> u64 {
+    fn keep(self: &Arc<Self>, reading: Reading) -> u64 {
         let (number, holder) = (accord_runtime::random(), Arc::downgrade(self));
         let mut expiry = JoinSet::new();
         expiry.spawn(accord_runtime::boxed(async move {
@@ -127,31 +173,33 @@ impl Holder {
             }
         }));
         let waiting = Waiting {
-            reader,
-            slot,
+            reading,
             _expiry: expiry,
         };
         lock(&self.waiting).insert(number, waiting);
         number
     }
 
-    async fn confirm_all(&self, items: &[Item]) -> Result<(), Rejection> {
+    /// Returns the groups whose linearizable read has failed, or has not finished in time.
+    async fn confirm_all(&self, items: &[Item]) -> BTreeMap<u64, ReadError> {
         let unconfirmed = items.iter().filter(|item| item.length_min.is_none());
-        let unconfirmed: Vec<u64> = unconfirmed.map(|item| item.group).collect();
-        let confirm = |group| async move {
-            let confirmed = self.confirm(GroupId(group)).await;
-            confirmed.map_err(|error| {
-                Rejection::of(format_args!(
-                    "{} cannot be read: {error}",
-                    describe(&self.groups, group)
-                ))
-            })
-        };
-        let confirmations = stream::iter(unconfirmed).map(confirm);
-        confirmations
-            .buffer_unordered(CONFIRMATIONS_MAX)
-            .try_collect()
-            .await
+        let mut unconfirmed: Vec<u64> = unconfirmed.map(|item| item.group).collect();
+        // In a fixed order, the groups that time out would keep the same others from their turn in every attempt.
+        unconfirmed.sort_by_cached_key(|_| accord_runtime::random());
+        let late = |group: &u64| (*group, ReadError::NoLeader);
+        let mut failures: BTreeMap<_, _> = unconfirmed.iter().map(late).collect();
+        let confirm = |group| async move { (group, self.confirm(GroupId(group)).await) };
+        let results = stream::iter(unconfirmed)
+            .map(confirm)
+            .buffer_unordered(CONFIRMATIONS_MAX);
+        let mut results = pin!(results.take_until(pause(CONFIRMATIONS_DEADLINE)));
+        while let Some((group, result)) = results.next().await {
+            match result {
+                Ok(()) => failures.remove(&group),
+                Err(error) => failures.insert(group, error),
+            };
+        }
+        failures
     }
 
     /// Waits until the local replica has applied every acknowledged entry.
@@ -166,8 +214,22 @@ impl Holder {
     }
 }
 
-/// Names a group in an error.
-pub(super) fn describe(groups: &Groups, group: u64) -> String {
+/// Names an unreadable group in `frames` if the read `skips` such groups, and fails otherwise.
+pub(super) fn skip_or_fail(
+    groups: &Groups,
+    skips: bool,
+    (group, cause): (u64, impl Display),
+    frames: &mut Vec<u8>,
+) -> Result<(), Rejection> {
+    let reason = format!("{} cannot be read: {cause}", describe(groups, group));
+    if !skips {
+        return Err(reason.into());
+    }
+    Frame::Unreadable { group, reason }.encode(frames);
+    Ok(())
+}
+
+fn describe(groups: &Groups, group: u64) -> String {
     match directory::channel_of_group(&groups.ctx.directory_rows(), group) {
         Ok(Some(channel)) => format!(
             "the channel {:?} ({})",

@@ -45,6 +45,8 @@ pub struct Request {
     pub entries: bool,
     /// Whether to send a base, even of a group that has not changed.
     pub base: bool,
+    /// Whether the response names a group that cannot be read and continues. Otherwise it fails.
+    pub skip_unreadable: bool,
 }
 
 /// The state of the cluster at the start of a backup.

@@ -27,6 +27,7 @@ pub(super) struct Reader {
 
 /// The rest of the segment in progress.
 struct Segment {
+    group: u64,
     snapshot: Snapshot,
     entries: Range<u64>,
     chunks: Option<Chunks>,
@@ -45,23 +46,25 @@ impl Reader {
         self.segment.is_none() && self.items.is_empty()
     }
 
-    pub(super) fn next_piece(&mut self) -> Result<Vec<u8>, Rejection> {
-        let mut piece = Vec::new();
+    /// Appends frames to `piece`, until it is full or a group fails. The next call continues after that group.
+    pub(super) fn fill(&mut self, piece: &mut Vec<u8>) -> Result<(), (u64, Rejection)> {
         while piece.len() < PIECE_BYTES {
-            if let Some(segment) = &mut self.segment {
-                let frame = segment.next_frame()?;
-                frame.encode(&mut piece);
-                self.segment.take_if(|_| frame == Frame::End);
+            if let Some(mut segment) = self.segment.take() {
+                let frame = segment.next_frame();
+                let frame = frame.map_err(|error| (segment.group, error))?;
+                frame.encode(piece);
+                self.segment = (frame != Frame::End).then_some(segment);
             } else if let Some(item) = self.items.pop_front() {
-                if let Some((header, segment)) = begin(&self.store, item)? {
-                    Frame::Header(header).encode(&mut piece);
+                let begun = begin(&self.store, item).map_err(|error| (item.group, error))?;
+                if let Some((header, segment)) = begun {
+                    Frame::Header(header).encode(piece);
                     self.segment = Some(segment);
                 }
             } else {
                 break;
             }
         }
-        Ok(piece)
+        Ok(())
     }
 }
 
@@ -70,11 +73,7 @@ fn begin(store: &Store, item: Item) -> Result<Option<(Header, Segment)>, Rejecti
     let snapshot = store.snapshot(GroupId(item.group)).map_err(Rejection::of)?;
     let position = Position::new(item.history, snapshot.applied());
     if position.length < item.length_min.unwrap_or(1) {
-        return Err(format!(
-            "the replica of group {} has moved or was deleted",
-            item.group
-        )
-        .into());
+        return Err("its replica has moved or was deleted".into());
     }
     if item.after == Some(position) && !item.needs_base {
         return Ok(None);
@@ -91,6 +90,7 @@ fn begin(store: &Store, item: Item) -> Result<Option<(Header, Segment)>, Rejecti
         is_deleted: false,
     };
     let segment = Segment {
+        group: item.group,
         entries: first.unwrap_or(position.length)..position.length,
         chunks: header
             .has_base

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use accord_consensus::quorum;
 use accord_machine::directory::Backups;
 use accord_machine::directory::moves;
 use accord_storage::GroupId;
@@ -20,10 +21,11 @@ use super::frame::Frame;
 use super::frame::Header;
 use super::hash64;
 use super::holder::Holder;
-use super::holder::describe;
+use super::holder::skip_or_fail;
 use super::id_text;
 use super::plan;
 use super::wire;
+use super::wire::BeginSkipping;
 use super::wire::Item;
 use super::wire::Piece;
 use super::wire::Read;
@@ -47,6 +49,7 @@ pub struct BackupStream {
     request: Option<Request>,
     /// The next request to each source.
     reads: Vec<(NodeId, Read)>,
+    skips: bool,
     has_ended: bool,
 }
 
@@ -68,6 +71,7 @@ impl BackupStream {
             groups: Arc::clone(groups),
             witness: Arc::clone(witness),
             holder: Arc::clone(holder),
+            skips: request.skip_unreadable,
             request: Some(request),
             reads: Vec::new(),
             has_ended: false,
@@ -103,7 +107,7 @@ impl BackupStream {
         Ok(Some(piece.frames))
     }
 
-    /// Returns the segments of the deleted channels.
+    /// Returns the segments of the deleted channels, and the frames that name the groups without a source.
     async fn choose_sources(&mut self, request: Request) -> Result<Vec<u8>, Rejection> {
         let caught_up = self.groups.directory().is_caught_up().await;
         caught_up.map_err(|error| {
@@ -118,7 +122,7 @@ impl BackupStream {
         {
             return Err("this node belongs to another cluster than the backup".into());
         }
-        let (located, frames) = self.locate(request.groups)?;
+        let (located, mut frames) = self.locate(request.groups)?;
         let reports = self.survey(&located).await;
 
         let mut items: BTreeMap<NodeId, Vec<Item>> = BTreeMap::new();
@@ -131,7 +135,7 @@ impl BackupStream {
             let group = wanted.group;
             let reported = voters
                 .iter()
-                .filter_map(|node| Some((*node, reports.get(&(*node, group))?)));
+                .filter_map(|node| Some((*node, reports.get(&(*node, group))?.as_ref()?)));
             let reported: Vec<_> = reported.collect();
             let first_voters = (!has_moved).then_some(&voters[..]);
             let source = plan::choose(
@@ -140,12 +144,18 @@ impl BackupStream {
                 wanted.after.length,
                 self.groups.ctx.node(),
             );
-            let source = source.ok_or_else(|| {
-                Rejection::of(format_args!(
-                    "no intact replica of {} responds",
-                    describe(&self.groups, group)
-                ))
-            })?;
+            let responds = |node: &&NodeId| reports.contains_key(&(**node, group));
+            // Otherwise a linearizable read could only time out. The directory's voters are not known here.
+            let has_majority =
+                group == 0 || voters.iter().filter(responds).count() >= quorum(voters.len());
+            let Some(source) = source.filter(|it| it.is_confirmed || has_majority) else {
+                let cause = match has_majority {
+                    true => "no intact replica responds",
+                    false => "a majority of its replicas does not respond",
+                };
+                skip_or_fail(&self.groups, self.skips, (group, cause), &mut frames)?;
+                continue;
+            };
             let history = self.history(cluster_id, group);
             let (term, length) = source
                 .applied
@@ -206,7 +216,7 @@ impl BackupStream {
     }
 
     /// Returns the reports by node and group. A node that does not respond has none.
-    async fn survey(&self, located: &[Located]) -> BTreeMap<(NodeId, u64), wire::Report> {
+    async fn survey(&self, located: &[Located]) -> BTreeMap<(NodeId, u64), Option<wire::Report>> {
         let mut asked: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
         for each in located {
             for node in &each.voters {
@@ -219,7 +229,7 @@ impl BackupStream {
         let mut found = BTreeMap::new();
         for ((node, groups), reports) in asked.iter().zip(join_all(surveys).await) {
             let reports = groups.iter().zip(reports.unwrap_or_default());
-            found.extend(reports.filter_map(|(group, report)| Some(((*node, *group), report?))));
+            found.extend(reports.map(|(group, report)| ((*node, *group), report)));
         }
         found
     }
@@ -229,17 +239,32 @@ impl BackupStream {
         match node == self.groups.ctx.node() {
             true => Arc::clone(&self.holder).survey(node, groups).await,
             false => {
-                self.call::<SurveyReplicas>(node, groups, CLIENT_DEADLINE)
-                    .await
+                let response = self.call::<SurveyReplicas>(node, groups, CLIENT_DEADLINE);
+                response.await.map_err(Rejection::of)
             }
         }
     }
 
     async fn read(&self, node: NodeId, request: Read) -> Result<Piece, Rejection> {
-        match node == self.groups.ctx.node() {
-            true => Arc::clone(&self.holder).read(node, request).await,
-            false => self.call::<ReadBackup>(node, request, READ_DEADLINE).await,
-        }
+        let (holder, is_own) = (Arc::clone(&self.holder), node == self.groups.ctx.node());
+        let response = match request {
+            Read::Begin(items) if self.skips && is_own => {
+                return holder.begin_skipping(node, items).await;
+            }
+            request if is_own => return holder.read(node, request).await,
+            Read::Begin(items) if self.skips => {
+                let response = self.call::<BeginSkipping>(node, items.clone(), READ_DEADLINE);
+                match response.await {
+                    Err(rpc::Error::Unsupported(_)) => {
+                        self.call::<ReadBackup>(node, Read::Begin(items), READ_DEADLINE)
+                            .await
+                    }
+                    response => response,
+                }
+            }
+            request => self.call::<ReadBackup>(node, request, READ_DEADLINE).await,
+        };
+        response.map_err(|error| Rejection::of(format_args!("node {node}: {error}")))
     }
 
     async fn call<R: rpc::Request>(
@@ -247,13 +272,12 @@ impl BackupStream {
         node: NodeId,
         body: rpc::Body<R>,
         deadline: Duration,
-    ) -> Result<rpc::Response<R>, Rejection> {
+    ) -> Result<rpc::Response<R>, rpc::Error> {
         let peer = self.groups.ctx.peer(node);
-        let response = match peer.map(|peer| R::call(&peer, &body, deadline)) {
+        match peer.map(|peer| R::call(&peer, &body, deadline)) {
             Some(response) => response.await,
             None => Err(CallError::Down.into()),
-        };
-        response.map_err(|error| Rejection::of(format_args!("node {node}: {error}")))
+        }
     }
 
     fn history(&self, cluster_id: u64, group: u64) -> u64 {

@@ -1,6 +1,7 @@
 //! The peer requests of backups.
 
 use accord_machine::directory::BACKUP_LEVEL;
+use accord_machine::directory::PEOPLE_LEVEL;
 use accord_transport::NodeId;
 use bincode::Decode;
 use bincode::Encode;
@@ -29,6 +30,16 @@ impl Request for ReadBackup {
     const KIND: u8 = 40;
     const LEVEL: u32 = BACKUP_LEVEL;
     type Body = Bincode<Read, BYTES_MAX>;
+    type Response = Bincode<Piece, BYTES_MAX>;
+}
+
+/// Like [`Read::Begin`], for a read that skips unreadable groups. Version 0.4 has this level, but not the request.
+pub(crate) struct BeginSkipping;
+
+impl Request for BeginSkipping {
+    const KIND: u8 = 65;
+    const LEVEL: u32 = PEOPLE_LEVEL;
+    type Body = Bincode<Vec<Item>, BYTES_MAX>;
     type Response = Bincode<Piece, BYTES_MAX>;
 }
 

@@ -134,6 +134,7 @@ async fn read(
         groups: groups.iter().map(wanted).collect(),
         entries: backup.number > 0,
         base: backup.is_full,
+        skip_unreadable: false,
     };
     let (mut response, mut open) = (node.read_backup(request).await.ok()?, None);
     loop {
