@@ -14,7 +14,8 @@ import { RequestOptions, Options } from './accord.js';
  * @property {number} [ahead] While queued, the number of earlier deletions.
  * @property {number} [channels_scanned]
  * @property {number} [channels]
- * @property {string} [channel] While deleting, the channel at which the scan continues.
+ * @property {string} [channel] While deleting, the first channel that is not finished.
+ * @property {{id: string, server_id: string, name: string}[]} [unreadable_channels] The channels that it waits for.
  * @property {number[]} [nodes_down] While erasing, the nodes that must return first.
  */
 /**
@@ -78,9 +79,17 @@ type UserDeletion = {
     channels_scanned?: number | undefined;
     channels?: number | undefined;
     /**
-     * While deleting, the channel at which the scan continues.
+     * While deleting, the first channel that is not finished.
      */
     channel?: string | undefined;
+    /**
+     * The channels that it waits for.
+     */
+    unreadable_channels?: {
+        id: string;
+        server_id: string;
+        name: string;
+    }[] | undefined;
     /**
      * While erasing, the nodes that must return first.
      */

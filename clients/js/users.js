@@ -20,7 +20,8 @@ import { Cluster } from "./worker/cluster.js";
  * @property {number} [ahead] While queued, the number of earlier deletions.
  * @property {number} [channels_scanned]
  * @property {number} [channels]
- * @property {string} [channel] While deleting, the channel at which the scan continues.
+ * @property {string} [channel] While deleting, the first channel that is not finished.
+ * @property {{id: string, server_id: string, name: string}[]} [unreadable_channels] The channels that it waits for.
  * @property {number[]} [nodes_down] While erasing, the nodes that must return first.
  */
 

@@ -18,13 +18,13 @@ const TEXT_BYTES: usize = 3_000;
 /// A node may wait a minute for a peer's repair. This is shorter than the longest lease of a leader.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(115);
 
-struct Filled {
-    channel: ChannelRef,
-    messages: Vec<Message>,
+pub struct Filled {
+    pub channel: ChannelRef,
+    pub messages: Vec<Message>,
 }
 
 /// Creates channels, and scrubs once, which moves their messages into table files.
-async fn fill(cluster: &Cluster, channels: u64) -> Vec<Filled> {
+pub async fn fill(cluster: &Cluster, channels: u64) -> Vec<Filled> {
     let (api, mut filled) = (cluster.api(1), Vec::new());
     for place in 0..channels {
         let channel = api.new_channel().await.unwrap();
@@ -58,7 +58,7 @@ fn flip(data_dir: &Path, message: &Message) {
 }
 
 /// Restarts a node with a flipped bit, so that no cache hides it.
-async fn flip_while_stopped(cluster: &Cluster, node: u64, message: &Message) {
+pub async fn flip_while_stopped(cluster: &Cluster, node: u64, message: &Message) {
     cluster.stop(node, SOON).await.unwrap();
     flip(cluster.data_dir(node), message);
     cluster.start_node(node).unwrap();

@@ -45,6 +45,7 @@ function openUserDialog(session, user, path, deletion) {
     hint: html`The messages, reactions and memberships of ${quoted(user)} in all servers.`,
     body: () => html`
       <p role="status">${deletion ? describe(deletion) : "Nobody has asked to delete this user's data."}</p>
+      ${deletion?.unreadable_channels?.map(describeUnreadable)}
       ${exported === undefined ? nothing : html`<p>Exporting: ${counted(exported, "item")} so far.</p>`}`,
     buttons: () => html`<button class="primary" aria-disabled=${exported !== undefined} @click=${save}>Export</button>`,
     aside: () => (isRunning() ? nothing : html`<button class="quiet aside bad" @click=${remove}>Delete data…</button>`),
@@ -153,6 +154,11 @@ function download(name, content) {
 /** @param {string} user */
 function quoted(user) {
   return html`“<strong><bdi>${user.replaceAll(" ", "\u00a0")}</bdi></strong>”`;
+}
+
+/** @param {{id: string, name: string}} channel */
+function describeUnreadable({ id, name }) {
+  return html`<p>The channel ${quoted(name || id)} cannot be read. The deletion waits for it.</p>`;
 }
 
 /** @param {UserDeletion} deletion */

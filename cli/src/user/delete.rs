@@ -6,6 +6,7 @@ use accord_raft::nodes_named;
 use reqwest::Method;
 use serde::Deserialize;
 use serde_json::Value;
+use uuid::Uuid;
 
 use super::path_of;
 use crate::directory::confirm_deletion;
@@ -14,6 +15,7 @@ use crate::http::Request;
 use crate::nodes::Nodes;
 use crate::output::Output;
 use crate::output::counted;
+use crate::output::printable;
 use crate::people::parse_user;
 use crate::progress::StatusLine;
 
@@ -43,6 +45,14 @@ struct Deletion {
     reactions: u64,
     scheduled: u64,
     jobs: u64,
+    #[serde(default)]
+    unreadable_channels: Vec<Unreadable>,
+}
+
+#[derive(Deserialize)]
+struct Unreadable {
+    id: Uuid,
+    name: String,
 }
 
 #[derive(Deserialize, PartialEq, Eq)]
@@ -88,6 +98,21 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
 
 impl Deletion {
     fn describe(&self) -> String {
+        let channels = self.unreadable_channels.iter();
+        let names: Vec<String> = channels
+            .map(|it| format!("{:?} ({})", it.name, it.id))
+            .collect();
+        match names.is_empty() {
+            true => self.describe_state(),
+            false => printable(&format!(
+                "{} It cannot finish until these channels are readable or deleted: {}.",
+                self.describe_state(),
+                names.join(", ")
+            )),
+        }
+    }
+
+    fn describe_state(&self) -> String {
         let removed = format!(
             "{}, {}, {} and {}",
             counted(self.messages, "message"),

@@ -6,6 +6,7 @@ use accord_raft::Channel;
 use accord_raft::Consistency;
 use accord_raft::ReadError;
 use accord_raft::ReadMemory;
+use accord_raft::UserPage;
 use accord_raft::Visibility;
 use accord_raft::machine::ScanCursor;
 use accord_raft::machine::channel::UserItem;
@@ -21,6 +22,8 @@ use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::cursor::Cursor;
+use super::cursor::POSTPONED_MAX;
+use super::cursor::Scan;
 use crate::access::Caller;
 use crate::access::rights::Rule;
 use crate::access::rights::Scope;
@@ -94,6 +97,8 @@ struct Page<'a> {
     app: &'a App,
     user: &'a Username,
     out: Vec<u8>,
+    /// The names of the channels that this request has failed to read.
+    unreadable: Vec<String>,
 }
 
 pub async fn page(
@@ -111,9 +116,10 @@ pub async fn page(
         app: &app,
         user: &user,
         out: vec![b'['],
+        unreadable: Vec::new(),
     };
     let next = Box::pin(page.fill(cursor, &mut memory)).await;
-    let next = next.map_err(|error| Problem::of_read(error, Subject::Channel))?;
+    let next = next.map_err(|error| page.problem(error))?;
     page.out.push(b']');
     let mut response = json(page.out);
     shares::keep(&mut response, memory);
@@ -139,7 +145,7 @@ impl Page<'_> {
             Some(Cursor::Relations(after)) => self.relations(after).await.map(Some),
             Some(Cursor::Blocks(after)) => self.blocks(&after).await.map(Some),
             Some(Cursor::Invites(after)) => self.invites(after).await.map(Some),
-            Some(Cursor::Channels(from)) => self.channels(from, memory).await,
+            Some(Cursor::Channels(scan)) => self.channels(scan, memory).await,
         }
     }
 
@@ -208,23 +214,100 @@ impl Page<'_> {
         }
         Ok(match last {
             Some(_) => Cursor::Invites(last),
-            None => Cursor::Channels(ScanCursor::FIRST),
+            None => Cursor::Channels(Scan {
+                next: Some(ScanCursor::FIRST),
+                postponed: Vec::new(),
+            }),
         })
     }
 
+    /// Postpones a channel that cannot be read, so that the export fails only once it has all the others.
     async fn channels(
         &mut self,
-        from: ScanCursor,
+        mut scan: Scan,
         memory: &mut ReadMemory,
     ) -> Result<Option<Cursor>, ReadError> {
         let (node, user) = (&self.app.node, self.user.as_str());
-        let page = node.user_data(memory, user, from).await?;
+        match scan.next {
+            None => self.postponed(&mut scan.postponed, memory).await?,
+            Some(from) => {
+                let page = match node.user_data(memory, user, from).await {
+                    // The cause may be another channel of the page, or a node that has just stopped.
+                    Err(error) if error.concerns_channel() => self.channel(from, memory).await,
+                    page => page,
+                };
+                scan.next = match page {
+                    Ok(page) => self.add_page(&page),
+                    Err(error)
+                        if error.concerns_channel() && scan.postponed.len() < POSTPONED_MAX =>
+                    {
+                        scan.postponed.push(from);
+                        Some(ScanCursor::start_of(from.group.saturating_add(1)))
+                    }
+                    Err(error) => return Err(error),
+                };
+            }
+        }
+        let has_more = scan.next.is_some() || !scan.postponed.is_empty();
+        Ok(has_more.then_some(Cursor::Channels(scan)))
+    }
+
+    /// Reads a page of the first postponed channel that has become readable. Fails if none has.
+    async fn postponed(
+        &mut self,
+        postponed: &mut Vec<ScanCursor>,
+        memory: &mut ReadMemory,
+    ) -> Result<(), ReadError> {
+        let mut result = Ok(());
+        for (place, from) in postponed.clone().into_iter().enumerate() {
+            match self.channel(from, memory).await {
+                Ok(page) => {
+                    postponed.remove(place);
+                    let rest = self.add_page(&page).filter(|it| it.group == from.group);
+                    postponed.splice(..0, rest);
+                    return Ok(());
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    async fn channel(
+        &mut self,
+        from: ScanCursor,
+        memory: &mut ReadMemory,
+    ) -> Result<UserPage, ReadError> {
+        let (node, user) = (&self.app.node, self.user.as_str());
+        let page = node.user_data_of_channel(memory, user, from).await;
+        if page.as_ref().is_err_and(ReadError::concerns_channel)
+            && let Some(Channel { name, id, .. }) = node.channel_at(from)?
+        {
+            let id = Uuid::from_bytes(id);
+            self.unreadable.push(format!("{name:?} ({id})"));
+        }
+        page
+    }
+
+    fn problem(&self, error: ReadError) -> Problem {
+        let problem = Problem::of_read(error, Subject::Channel);
+        match self.unreadable.is_empty() {
+            true => problem,
+            false => problem.and(&format!(
+                "The export cannot finish until these channels are readable or deleted: {}.",
+                self.unreadable.join(", ")
+            )),
+        }
+    }
+
+    /// Returns the cursor after the page.
+    fn add_page(&mut self, page: &UserPage) -> Option<ScanCursor> {
         for (channel, items) in &page.channels {
             for item in items {
                 self.add_of_channel(channel, item);
             }
         }
-        Ok(page.next.map(Cursor::Channels))
+        page.next
     }
 
     fn add_rule(&mut self, rule: Rule) {

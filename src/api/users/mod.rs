@@ -32,6 +32,15 @@ struct DeletionView {
     reactions: u64,
     scheduled: u64,
     jobs: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreadable_channels: Vec<UnreadableView>,
+}
+
+#[derive(Serialize)]
+struct UnreadableView {
+    id: Uuid,
+    server_id: Uuid,
+    name: String,
 }
 
 #[derive(Serialize)]
@@ -65,8 +74,14 @@ pub async fn deletion(State(app): State<Arc<App>>, User(user): User) -> Result<R
     users::progress(&app, &user).await.map(respond)
 }
 
-fn respond(DeletionProgress { record, state }: DeletionProgress) -> Response {
-    let state = match state {
+fn respond(progress: DeletionProgress) -> Response {
+    let record = progress.record;
+    let unreadable = progress.unreadable.into_iter().map(|it| UnreadableView {
+        id: Uuid::from_bytes(it.id),
+        server_id: Uuid::from_bytes(it.server),
+        name: it.name,
+    });
+    let state = match progress.state {
         DeletionState::Queued { ahead } => StateView::Queued { ahead },
         DeletionState::Deleting {
             channels_scanned,
@@ -88,5 +103,6 @@ fn respond(DeletionProgress { record, state }: DeletionProgress) -> Response {
         reactions: record.removed.reactions,
         scheduled: record.removed.scheduled,
         jobs: record.removed.jobs,
+        unreadable_channels: unreadable.collect(),
     })
 }

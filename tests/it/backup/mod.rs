@@ -9,6 +9,7 @@ mod restoring;
 #[cfg(feature = "s3")]
 mod s3;
 mod timer;
+mod unreadable;
 
 use std::path::Path;
 use std::process::Output;

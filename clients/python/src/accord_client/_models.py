@@ -48,6 +48,8 @@ class _Info(Model):
     def _parse_field(name: str, value: Any) -> Any:
         if name in ("users", "former_users", "allow", "nodes_down"):
             return tuple(value)
+        if name == "unreadable_channels":
+            return tuple(map(ChannelInfo.from_json, value))
         if name == "quota":
             return Quota.from_json(value)
         return Retention.from_json(value) if name.endswith("retention") else value
@@ -97,7 +99,10 @@ class UserInfo(Model):
 
 @dataclass(frozen=True, slots=True)
 class UserDeletion(_Info):
-    """The progress of a user's last deletion, with the numbers of removed items."""
+    """The progress of a user's last deletion, with the numbers of removed items.
+
+    It waits for the `unreadable_channels`, which have only their ids and names.
+    """
 
     state: Literal["queued", "deleting", "erasing", "done"]
     requested_at: int
@@ -111,6 +116,7 @@ class UserDeletion(_Info):
     channels: int | None = None
     channel: str | None = None
     nodes_down: tuple[int, ...] = ()
+    unreadable_channels: tuple[ChannelInfo, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

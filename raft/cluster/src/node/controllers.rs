@@ -94,7 +94,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     runner.spawn_when(erasure::exchange::SendReports::start(erasure.clone()));
     runner.spawn_when(erasure::floors::RaiseFloors::start(erasure.clone()));
     runner.spawn_when(erasure::floors::Reclaim::start(erasure.clone()));
-    runner.spawn_when(users::DeleteUsers::start(directory.clone()));
+    runner.spawn_when(users::DeleteUsers::start(directory.clone(), erasure.clone(), services.deletion_scans.clone()));
     runner.spawn_when(users::EraseUsers::start(directory.clone(), erasure.clone()));
     runner.spawn_when(usage::meter::Meter::start(services.usage.clone()));
     runner.spawn_when(usage::exchange::Exchange::start(services.usage.clone(), directory.clone()));

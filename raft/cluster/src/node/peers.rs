@@ -32,6 +32,7 @@ use crate::controllers::retention::preview;
 use crate::controllers::scrub;
 use crate::controllers::subscriptions;
 use crate::controllers::usage;
+use crate::controllers::users;
 use crate::controllers::vitals::monitor;
 use crate::groups::disk_space;
 use crate::groups::feed;
@@ -120,6 +121,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(sources::Survey, sources::serve)
         .inline(profiles::ExchangeProfiles, profiles::Profiles::serve)
         .task(backup::wire::BeginSkipping, backup::holder::Holder::begin_skipping)
+        .inline(users::progress::ReadDeletionScan, users::progress::DeletionScans::serve)
 }
 
 /// The service that the transport calls for requests and link events.

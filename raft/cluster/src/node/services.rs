@@ -15,6 +15,7 @@ use crate::controllers::profiles::Profiles;
 use crate::controllers::runner::Runner;
 use crate::controllers::scrub::Scrub;
 use crate::controllers::usage::Usage;
+use crate::controllers::users::progress::DeletionScans;
 use crate::groups::Groups;
 use crate::groups::group::sequence::Sequences;
 use crate::groups::recovery::survivors::choice::Choices;
@@ -36,6 +37,7 @@ pub(crate) struct Services {
     pub(crate) moves: Arc<Moves>,
     pub(crate) backup: Arc<Holder>,
     pub(crate) usage: Arc<Usage>,
+    pub(crate) deletion_scans: Arc<DeletionScans>,
     pub(crate) profiles: Arc<Profiles>,
     pub(crate) choices: Arc<Choices>,
     pub(crate) old_stores: Arc<OldStores>,
@@ -59,6 +61,7 @@ impl Services {
             moves: Moves::new(&groups),
             backup: Holder::new(&groups, &recovery),
             usage: Usage::new(&groups),
+            deletion_scans: Arc::default(),
             profiles: Profiles::new(&ctx),
             choices: Arc::new(Choices::new(&witness)),
             old_stores: OldStores::new(&witness, &recovery),
@@ -83,6 +86,7 @@ macro_rules! provide {
 
 provide!(ctx: Context, witness: Witness, groups: Groups, hibernation: Hibernation, erasure: Erasure, profiles: Profiles);
 provide!(moves: Moves, backup: Holder, choices: Choices, old_stores: OldStores, usage: Usage, scrub: Scrub);
+provide!(deletion_scans: DeletionScans);
 
 impl Provides<Services> for Services {
     fn component(self: &Arc<Self>) -> &Arc<Services> {

@@ -21,18 +21,23 @@ use crate::api::Consistency;
 use crate::api::ExecuteResult;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::controllers::users::Report;
 use crate::groups::history::ReadMemory;
 use crate::groups::user_data;
 use crate::groups::user_data::UserPage;
 
 /// The memory of an item besides its text, including its JSON fields.
 const ITEM_BYTES: usize = 600;
+/// The memory of a page. The texts are in memory twice while they are encoded.
+const PAGE_BYTES: usize = 2 * user_data::PAGE.bytes + ITEM_BYTES * user_data::PAGE.items;
 
 /// The progress of a user's last deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletionProgress {
     pub record: Record,
     pub state: DeletionState,
+    /// The first channels that the deletion has skipped, and retries.
+    pub unreadable: Vec<Channel>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +49,7 @@ pub enum DeletionState {
         /// Both numbers include deleted channels.
         channels_scanned: u64,
         channels: u64,
-        /// The channel at which the scan continues.
+        /// The first channel that is not finished.
         channel: Option<Channel>,
     },
     /// No read returns the user's data, but files may still hold it.
@@ -72,7 +77,17 @@ impl Node {
     pub async fn user_deletion(&self, user: &str) -> Result<Option<DeletionProgress>, ReadError> {
         let directory = self.groups().directory();
         let replica = directory.caught_up(Consistency::Linearizable).await?;
-        self.progress(&replica.rows, user).map_err(storage_error)
+        let record = Record::of(&replica.rows, user).map_err(storage_error)?;
+        let unfinished = record.filter(|it| it.finished_ms.is_none());
+        let scan = match unfinished.zip(replica.consensus.leadership().likely()) {
+            Some((record, leader)) => {
+                let scans = &self.services().deletion_scans;
+                scans.fetch(self.ctx(), leader, record.number).await
+            }
+            None => None,
+        };
+        let progress = self.progress(&replica.rows, user, scan.as_ref());
+        progress.map_err(storage_error)
     }
 
     /// See [`user_deletions::outdates_token`]. The read is local and stale.
@@ -94,10 +109,31 @@ impl Node {
         user: &str,
         from: ScanCursor,
     ) -> Result<UserPage, ReadError> {
-        // The texts are in memory twice while they are encoded.
-        let bytes = 2 * user_data::PAGE.bytes + ITEM_BYTES * user_data::PAGE.items;
-        memory.wait_for(bytes).await?;
-        user_data::page(self.groups(), user, from).await
+        memory.wait_for(PAGE_BYTES).await?;
+        user_data::page(self.groups(), user, from, user_data::PAGE_GROUPS).await
+    }
+
+    /// Like [`Node::user_data`], but the page ends with the channel at `from`.
+    ///
+    /// # Errors
+    /// See [`Node::user_data`].
+    pub async fn user_data_of_channel(
+        &self,
+        memory: &mut ReadMemory,
+        user: &str,
+        from: ScanCursor,
+    ) -> Result<UserPage, ReadError> {
+        memory.wait_for(PAGE_BYTES).await?;
+        user_data::page(self.groups(), user, from, 1).await
+    }
+
+    /// Returns the channel at a scan's cursor, unless it was deleted. The read is local and stale.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn channel_at(&self, cursor: ScanCursor) -> Result<Option<Channel>, ReadError> {
+        let rows = self.ctx().directory_rows();
+        directory::channel_of_group(&rows, cursor.group).map_err(storage_error)
     }
 
     /// See [`invites::of_user`]. The read is local and stale.
@@ -119,6 +155,7 @@ impl Node {
         &self,
         rows: &dyn View,
         user: &str,
+        scan: Option<&Report>,
     ) -> Result<Option<DeletionProgress>, MachineError> {
         // The rows are no snapshot. Reading the counts first keeps the state from being ahead of the record.
         let counts = Counts::of(rows)?;
@@ -139,12 +176,25 @@ impl Node {
                 Some(Stage::Channels(cursor)) => cursor.group,
                 _ => next_group,
             };
+            let passed = |scan: &Report| {
+                let end = scan.next_group.unwrap_or(next_group).min(next_group);
+                end.saturating_sub(scan.skipped)
+            };
             DeletionState::Deleting {
-                channels_scanned: group - 1,
+                channels_scanned: scan.map_or(0, passed).max(group) - 1,
                 channels: next_group - 1,
                 channel: directory::channel_of_group(rows, group)?,
             }
         };
-        Ok(Some(DeletionProgress { record, state }))
+        let mut unreadable = Vec::new();
+        let scan = scan.filter(|_| record.finished_ms.is_none());
+        for group in scan.iter().flat_map(|scan| &scan.named) {
+            unreadable.extend(directory::channel_of_group(rows, *group)?);
+        }
+        Ok(Some(DeletionProgress {
+            record,
+            state,
+            unreadable,
+        }))
     }
 }

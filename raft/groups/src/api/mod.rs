@@ -412,6 +412,13 @@ pub enum ReadError {
     Trimmed { oldest: u64 },
 }
 
+impl ReadError {
+    /// Whether the cause may lie in the channel. Otherwise a read of any other channel would fail too.
+    pub fn concerns_channel(&self) -> bool {
+        !matches!(self, ReadError::Busy | ReadError::Stopping)
+    }
+}
+
 pub fn storage_error(error: impl std::fmt::Display) -> ReadError {
     ReadError::Storage(error.to_string())
 }

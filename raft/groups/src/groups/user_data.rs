@@ -42,7 +42,7 @@ pub const PAGE: PageLimit = PageLimit {
     bytes: 256 << 10,
 };
 /// The maximum number of groups in a page, and the time after which it ends.
-const PAGE_GROUPS: u64 = 256;
+pub const PAGE_GROUPS: u64 = 256;
 const PAGE_TIME: Duration = Duration::from_secs(1);
 /// The timeout for a peer's turn, which may include a catch-up and a wait for the pool `scans`.
 const DEADLINE: Duration = Duration::from_secs(6);
@@ -85,22 +85,25 @@ pub struct Found {
     rest: Option<ScanPlace>,
 }
 
-/// Reads the page at `from`. It includes every write that was acknowledged before the call, in the channels that the
-/// local directory knows. It ends before a channel that cannot be read, and fails if that is the first.
+/// Reads the page at `from`, which covers at most `width` groups. It includes every write that was acknowledged before
+/// the call, in the channels that the local directory knows. It ends before a channel that cannot be read, and fails
+/// if that is the one at `from`.
 pub async fn page(
     groups: &Arc<Groups>,
     user: &str,
     from: ScanCursor,
+    width: u64,
 ) -> Result<UserPage, ReadError> {
-    sources::around_damage(|| choose_and_scan(groups, user, from)).await
+    sources::around_damage(|| choose_and_scan(groups, user, from, width)).await
 }
 
 async fn choose_and_scan(
     groups: &Arc<Groups>,
     user: &str,
     from: ScanCursor,
+    width: u64,
 ) -> Result<UserPage, ReadError> {
-    let (channels, after) = channels_from(groups, from.group).map_err(storage_error)?;
+    let (channels, after) = channels_from(groups, from.group, width).map_err(storage_error)?;
     let mut queue = with_sources(groups, channels).await?;
     let mut place = match queue.front() {
         Some((channel, _)) if channel.group == from.group => from.place,
@@ -161,10 +164,11 @@ type Chosen = Option<(NodeId, Source)>;
 fn channels_from(
     groups: &Groups,
     first: u64,
+    width: u64,
 ) -> Result<(Vec<Channel>, Option<ScanCursor>), MachineError> {
     let rows = groups.ctx.directory_rows();
     let next_group = directory::next_group(&rows)?;
-    let (end, mut channels) = (first.saturating_add(PAGE_GROUPS), Vec::new());
+    let (end, mut channels) = (first.saturating_add(width), Vec::new());
     for group in first..end.min(next_group) {
         channels.extend(directory::channel_of_group(&rows, group)?);
     }

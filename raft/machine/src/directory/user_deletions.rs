@@ -87,6 +87,15 @@ impl Counts {
     }
 }
 
+impl Removed {
+    pub fn add(&mut self, more: Removed) {
+        self.messages = self.messages.saturating_add(more.messages);
+        self.reactions = self.reactions.saturating_add(more.reactions);
+        self.scheduled = self.scheduled.saturating_add(more.scheduled);
+        self.jobs = self.jobs.saturating_add(more.jobs);
+    }
+}
+
 impl UserDeletion {
     /// Returns the deletion with this number, unless it has finished.
     ///
@@ -186,11 +195,7 @@ pub(super) fn record_scan(
     deletion.stage = to.map_or(Stage::Invites { after: None }, Stage::Channels);
     deletion.store(rows);
     let mut record = deletion.record(rows)?;
-    let total = &mut record.removed;
-    total.messages = total.messages.saturating_add(removed.messages);
-    total.reactions = total.reactions.saturating_add(removed.reactions);
-    total.scheduled = total.scheduled.saturating_add(removed.scheduled);
-    total.jobs = total.jobs.saturating_add(removed.jobs);
+    record.removed.add(removed);
     record.store(rows, &deletion.user);
     Ok(())
 }

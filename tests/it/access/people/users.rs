@@ -246,28 +246,43 @@ fn an_export_and_a_deletion_wait_for_a_channel_and_continue_after_restarts() {
         let whole = stdout(typed(&it, "user export cy").await);
         assert_eq!(whole.lines().count(), 6, "{whole}");
         let holder = holders[blocked];
+        let readable = holders.iter().filter(|it| **it != holder).count();
 
         it.cluster.kill(holder).unwrap();
         export_starts(&it).await;
         let file = it.cluster.directory().join("cy.jsonl");
         let to_file = format!("user export cy --output {}", file.display());
-        assert_ends(&typed(&it, &format!("{to_file} --timeout 1s")).await, 3, "");
+        let stopped = typed(&it, &format!("{to_file} --timeout 1s")).await;
+        assert_ends(&stopped, 3, &channels[blocked].channel);
         let partial = fs::read_to_string(&file).unwrap();
-        assert_eq!(partial.lines().count(), 1 + blocked);
+        assert_eq!(partial.lines().count(), 1 + readable);
         fs::write(&file, partial + r#"{"type":"mess"#).unwrap();
         let for_ada = to_file.replace("export cy", "export ada");
         assert_ends(&typed(&it, &for_ada).await, 2, "another export");
         it.cluster.restart(holder).await.unwrap();
         assert_ends(&typed(&it, &to_file).await, 0, "continuing after");
-        assert_eq!(fs::read_to_string(&file).unwrap(), whole);
+        let continued = fs::read_to_string(&file).unwrap();
+        assert_eq!(continued.len(), whole.len());
+        assert!(whole.lines().all(|line| continued.contains(line)));
         assert_ends(&typed(&it, &to_file).await, 2, "the file exists");
 
         it.cluster.kill(holder).unwrap();
         stdout(typed(&it, "user delete cy --yes").await);
-        let stuck = json!({ "state": "deleting", "channel": channels[blocked].channel, "messages": blocked });
+        let stuck = json!({ "state": "deleting", "channel": channels[blocked].channel, "messages": readable });
         let stuck = reaches(&it.admin, stuck).await;
         let repeated = send(&it.admin, "DELETE", CY, Value::Null).await;
-        assert_eq!((repeated.status, repeated.json().unwrap()), (202, stuck));
+        assert_eq!(repeated.status, 202);
+        assert_eq!(
+            repeated.json::<Value>().unwrap()["requested_at"],
+            stuck["requested_at"]
+        );
+        // One of these nodes does not lead the directory.
+        for node in it.cluster.others(holder) {
+            let api = it.cluster.api(node).with_token(Some(&it.key));
+            let found = reaches(&api, json!({ "channels_scanned": readable })).await;
+            let named = &found["unreadable_channels"][0]["id"];
+            assert_eq!(*named, channels[blocked].channel);
+        }
         let queued = stdout(typed(&it, "user delete eve --yes").await);
         assert_eq!(queued, "Queued behind 1 other deletion.\n");
         it.rule("DELETE", "/api/bans/cy", &[]).await;

@@ -1,5 +1,10 @@
 //! Deletes the data of users, one user at a time, and then has every node erase it (docs/adr/0057). Only the
 //! directory's leader does so. The directory holds the progress, so the next leader continues.
+//!
+//! Invariant: a channel that cannot be read keeps a deletion unfinished, and delays no work in other channels.
+
+pub(crate) mod progress;
+mod scans;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +13,14 @@ use accord_machine::ScanCursor;
 use accord_machine::ToCommand as _;
 use accord_machine::channel::UserItem;
 use accord_machine::directory::ContinueUserDeletion;
-use accord_machine::directory::Scanned;
 use accord_machine::directory::user_deletions::Counts;
 use accord_machine::directory::user_deletions::Removed;
 use accord_machine::directory::user_deletions::Stage;
 use accord_machine::directory::user_deletions::UserDeletion;
+use accord_runtime::lock::lock;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use futures_util::StreamExt as _;
-use futures_util::TryStreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream;
 use tokio::time::Instant;
@@ -33,6 +37,12 @@ use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::groups::group::outbox::CommandOutcome;
 use crate::groups::user_data;
+use crate::groups::user_data::PAGE_GROUPS;
+use progress::DeletionScans;
+use scans::Cleared;
+pub(crate) use scans::Report;
+use scans::Scans;
+use scans::Task;
 
 /// The interval at which a follower checks whether it has become the leader, and the leader whether an erasure has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -45,14 +55,22 @@ const COMMANDS_MAX: usize = 128;
 
 pub(crate) struct DeleteUsers {
     directory: Watched,
+    erasure: Arc<Erasure>,
+    scans: Arc<DeletionScans>,
     /// The last deletion whose user can no longer have a write in flight.
     quiet_through: u64,
 }
 
 impl DeleteUsers {
-    pub(crate) async fn start(directory: DirectoryWatch) -> Self {
+    pub(crate) async fn start(
+        directory: DirectoryWatch,
+        erasure: Arc<Erasure>,
+        scans: Arc<DeletionScans>,
+    ) -> Self {
         DeleteUsers {
             directory: directory.of(|it| it.user_deletions).await,
+            erasure,
+            scans,
             quiet_through: 0,
         }
     }
@@ -67,37 +85,45 @@ impl DeleteUsers {
         Ok(())
     }
 
-    /// Removes the user's data from the channels of one page.
+    /// Removes the user's data from one page, which covers at most `width` groups.
     async fn clear_page(
         &self,
-        deletion: &UserDeletion,
+        number: u64,
         from: ScanCursor,
-    ) -> Result<ContinueUserDeletion, ReadError> {
-        let (groups, user) = (&self.directory.groups, &deletion.user);
-        let page = user_data::page(groups, user, from).await?;
+        width: u64,
+    ) -> Result<Cleared, ReadError> {
+        let (groups, user) = (&self.directory.groups, &self.unfinished(number)?.user);
+        let page = match user_data::page(groups, user, from, width).await {
+            Err(error) if error.concerns_channel() => {
+                let mut cleared = Cleared::up_to(Some(from));
+                cleared.skip(from.group, from);
+                return Ok(cleared);
+            }
+            page => page?,
+        };
         // If a newer leader has finished the deletion, the page may hold what the user has written since.
         groups.directory().is_caught_up().await?;
-        UserDeletion::at(&self.directory.replica.rows, deletion.number)
-            .map_err(storage_error)?
-            .ok_or(ReadError::NoLeader)?;
-        let mut removed = Removed::default();
-        for item in page.channels.iter().flat_map(|(_, items)| items) {
-            *match item {
-                UserItem::Job(_) => &mut removed.jobs,
-                UserItem::Scheduled(_) => &mut removed.scheduled,
-                UserItem::Message(_) => &mut removed.messages,
-                UserItem::Reaction { .. } => &mut removed.reactions,
-            } += 1;
+        self.unfinished(number)?;
+        let clear = |(channel, items): (Channel, Vec<UserItem>)| async move {
+            let result = remove(groups, user, &channel, &items).await;
+            (channel.group, result.map(|()| count(&items)))
+        };
+        let mut results = stream::iter(page.channels)
+            .map(clear)
+            .buffer_unordered(WAKES_MAX);
+        let mut cleared = Cleared::up_to(page.next);
+        while let Some((group, result)) = results.next().await {
+            match result {
+                Ok(removed) => cleared.removed.add(removed),
+                Err(_) => cleared.skip(group, from),
+            }
         }
-        let channels = stream::iter(page.channels).map(Ok);
-        let clear = |(channel, items)| remove(groups, user, channel, items);
-        channels.try_for_each_concurrent(WAKES_MAX, clear).await?;
-        Ok(ContinueUserDeletion::Scanned(Box::new(Scanned {
-            number: deletion.number,
-            from,
-            to: page.next,
-            removed,
-        })))
+        Ok(cleared)
+    }
+
+    fn unfinished(&self, number: u64) -> Result<UserDeletion, ReadError> {
+        let found = UserDeletion::at(&self.directory.replica.rows, number);
+        found.map_err(storage_error)?.ok_or(ReadError::NoLeader)
     }
 }
 
@@ -105,24 +131,43 @@ impl Controller for DeleteUsers {
     const NAME: &'static str = "user-deletions";
 
     async fn step(&mut self) -> Result<Next, ReadError> {
-        let replica = &self.directory.replica;
-        let Some(deletion) = UserDeletion::current(&replica.rows).map_err(storage_error)? else {
-            return Ok(Next::Event);
+        let Watched {
+            groups, replica, ..
+        } = &self.directory;
+        let (scans, leads) = (&self.scans.0, replica.consensus.leadership().is_this_node());
+        let running = UserDeletion::current(&replica.rows).map_err(storage_error)?;
+        let Some(running) = running.as_ref().filter(|_| leads) else {
+            *lock(scans) = Scans::default();
+            return Ok(running.map_or(Next::Event, |_| Next::after(CHECK_INTERVAL)));
         };
-        if !replica.consensus.leadership().is_this_node() {
-            return Ok(Next::after(CHECK_INTERVAL));
-        }
         let began = Instant::now();
-        let step = match deletion.stage {
-            Stage::Channels(_) if deletion.number > self.quiet_through => {
+        let Stage::Channels(stored) = running.stage else {
+            commit(groups, ContinueUserDeletion::RemoveRows).await?;
+            return Ok(Next::after(began.elapsed()));
+        };
+        let last = Counts::of(&replica.rows).map_err(storage_error)?.requested;
+        let task = lock(scans).next_task((running.number, stored), last, began);
+        match task {
+            Task::Record(scanned) => {
+                commit(groups, ContinueUserDeletion::Scanned(Box::new(scanned))).await?;
+            }
+            Task::Scan(number, _) if number > self.quiet_through => {
                 return self.wait_for_writes().await.map(|()| Next::Now);
             }
-            Stage::Channels(from) => self.clear_page(&deletion, from).await?,
-            Stage::Invites { .. } | Stage::Blocks | Stage::Relations { .. } => {
-                ContinueUserDeletion::RemoveRows
+            Task::Scan(number, from) => {
+                let cleared = self.clear_page(number, from, PAGE_GROUPS).await?;
+                lock(scans).record_scan(number, &cleared);
             }
-        };
-        commit(&self.directory.groups, step).await?;
+            Task::Retry(number, from) => {
+                let cleared = self.clear_page(number, from, 1).await?;
+                lock(scans).record_retry((number, from.group), &cleared, Instant::now());
+            }
+            Task::Erase => {
+                self.erasure.request().await?;
+                lock(scans).record_erasure();
+            }
+            Task::Wait(until) => return Ok(Next::At(until)),
+        }
         // Clients get at least half of the time.
         Ok(Next::after(began.elapsed()))
     }
@@ -189,12 +234,25 @@ async fn commit(groups: &Groups, step: ContinueUserDeletion) -> Result<(), ReadE
     directory.is_caught_up().await
 }
 
+fn count(items: &[UserItem]) -> Removed {
+    let mut removed = Removed::default();
+    for item in items {
+        *match item {
+            UserItem::Job(_) => &mut removed.jobs,
+            UserItem::Scheduled(_) => &mut removed.scheduled,
+            UserItem::Message(_) => &mut removed.messages,
+            UserItem::Reaction { .. } => &mut removed.reactions,
+        } += 1;
+    }
+    removed
+}
+
 /// Commits the removal of each item. The channel rejects one only if the item is gone already.
 async fn remove(
     groups: &Groups,
     user: &str,
-    channel: Channel,
-    items: Vec<UserItem>,
+    channel: &Channel,
+    items: &[UserItem],
 ) -> Result<(), ReadError> {
     let group = groups.get(GroupId(channel.group));
     group.load_record();
