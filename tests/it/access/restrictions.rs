@@ -112,7 +112,7 @@ const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api 
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
     Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
     system_prompt triggers until usage wait_ms \
-    delay_ms endpoint events_max from receipts types external_id code mentions muted marked_unread";
+    delay_ms endpoint events_max from receipts types external_id code mentions muted marked_unread skip_unreadable";
 /// The limits that only one route knows. Released programs may send these names to others, which ignore them.
 const OWN_LIMITS: [&str; 3] = ["expires_at", "uses_max", "former_users"];
 
