@@ -276,12 +276,18 @@ fn an_export_and_a_deletion_wait_for_a_channel_and_continue_after_restarts() {
             repeated.json::<Value>().unwrap()["requested_at"],
             stuck["requested_at"]
         );
+        let mut unreadable = Vec::new();
+        for (channel, _) in channels.iter().zip(&holders).filter(|it| *it.1 == holder) {
+            let listed = ok(&it.admin, "GET", &channel.path(), Value::Null).await;
+            let (id, server, name) = (&channel.channel, &channel.server, &listed["name"]);
+            unreadable.push(json!({ "id": id, "server_id": server, "name": name }));
+        }
         // One of these nodes does not lead the directory.
         for node in it.cluster.others(holder) {
             let api = it.cluster.api(node).with_token(Some(&it.key));
-            let found = reaches(&api, json!({ "channels_scanned": readable })).await;
-            let named = &found["unreadable_channels"][0]["id"];
-            assert_eq!(*named, channels[blocked].channel);
+            let skipped =
+                json!({ "channels_scanned": readable, "unreadable_channels": unreadable });
+            reaches(&api, skipped).await;
         }
         let queued = stdout(typed(&it, "user delete eve --yes").await);
         assert_eq!(queued, "Queued behind 1 other deletion.\n");

@@ -134,12 +134,18 @@ impl Controller for DeleteUsers {
         let Watched {
             groups, replica, ..
         } = &self.directory;
-        let (scans, leads) = (&self.scans.0, replica.consensus.leadership().is_this_node());
-        let running = UserDeletion::current(&replica.rows).map_err(storage_error)?;
-        let Some(running) = running.as_ref().filter(|_| leads) else {
+        let (scans, leadership) = (&self.scans.0, replica.consensus.leadership());
+        let Some(running) = UserDeletion::current(&replica.rows).map_err(storage_error)? else {
             *lock(scans) = Scans::default();
-            return Ok(running.map_or(Next::Event, |_| Next::after(CHECK_INTERVAL)));
+            return Ok(Next::Event);
         };
+        if !leadership.is_this_node() {
+            // The scans outlast an election that this node wins again.
+            if leadership.confirmed().is_some() {
+                *lock(scans) = Scans::default();
+            }
+            return Ok(Next::after(CHECK_INTERVAL));
+        }
         let began = Instant::now();
         let Stage::Channels(stored) = running.stage else {
             commit(groups, ContinueUserDeletion::RemoveRows).await?;

@@ -31,7 +31,7 @@ impl Request for ReadDeletionScan {
     type Response = Bincode<Option<Report>, BYTES_MAX>;
 }
 
-/// The scans of this node. It has some only while it leads the directory.
+/// The scans of this node. It forgets them once another node leads the directory.
 #[derive(Default)]
 pub(crate) struct DeletionScans(pub(super) Mutex<Scans>);
 
