@@ -35,6 +35,7 @@ use crate::controllers::safety;
 use crate::controllers::scrub;
 use crate::controllers::subscriptions;
 use crate::controllers::usage;
+use crate::controllers::users;
 use crate::controllers::vitals::monitor;
 use crate::groups::disk_space;
 use crate::groups::feed;
@@ -122,6 +123,8 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(agenda::removed::CancelRemoved, agenda::removed::serve)
         .task(sources::Survey, sources::serve)
         .inline(profiles::ExchangeProfiles, profiles::Profiles::serve)
+        .task(backup::wire::BeginSkipping, backup::holder::Holder::begin_skipping)
+        .inline(users::progress::ReadDeletionScan, users::progress::DeletionScans::serve)
         .task(safety::shared::CheckSafety, safety::Safety::serve)
 }
 

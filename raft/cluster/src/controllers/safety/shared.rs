@@ -47,7 +47,7 @@ type Outcome = Result<Redundancy, Undecided>;
 pub(crate) struct CheckSafety;
 
 impl Request for CheckSafety {
-    const KIND: u8 = 65;
+    const KIND: u8 = 67;
     const LEVEL: u32 = FIRST_LEVEL;
     type Body = Empty;
     type Response = Bincode<Outcome, 16_384>;
