@@ -17,6 +17,8 @@ const MESSAGES: u64 = 30;
 const TEXT_BYTES: usize = 3_000;
 /// A node may wait a minute for a peer's repair. This is shorter than the longest lease of a leader.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(115);
+/// Enough for the last few starts of a node.
+const LOG_LINES: usize = 40;
 
 struct Filled {
     channel: ChannelRef,
@@ -83,13 +85,30 @@ async fn scrub(api: &Api) {
     assert_eq!(response.status, 202, "{}", response.text());
 }
 
-async fn wait_for_view(api: &Api, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+async fn wait_for_view(
+    cluster: &Cluster,
+    api: &Api,
+    what: &str,
+    holds: impl Fn(&Value) -> bool,
+) -> Value {
     let reached = wait_until(what, REPAIRED_WITHIN, || async {
         let response = api.get("/api/cluster").await.map_err(|it| it.to_string())?;
         let view: Value = response.json().unwrap();
         holds(&view).then(|| view.clone()).ok_or(view.to_string())
     });
-    reached.await.unwrap()
+    let reached = reached.await;
+    reached.unwrap_or_else(|error| panic!("{error}{}", exits(cluster)))
+}
+
+/// Describes the nodes that have exited by themselves, with the end of their logs.
+fn exits(cluster: &Cluster) -> String {
+    let describe = |node| {
+        let (status, log) = (cluster.own_exit(node)?, cluster.log(node));
+        let lines = Vec::from_iter(log.lines());
+        let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+        Some(format!("\nnode {node} has exited ({status}):\n{last}"))
+    };
+    cluster.ids().into_iter().filter_map(describe).collect()
 }
 
 fn total(view: &Value, field: &str) -> u64 {
@@ -104,7 +123,7 @@ fn is_healthy(view: &Value) -> bool {
 }
 
 async fn wait_healthy(cluster: &Cluster, api: &Api) -> Value {
-    let view = wait_for_view(api, "a verified cluster", is_healthy).await;
+    let view = wait_for_view(cluster, api, "a verified cluster", is_healthy).await;
     cluster.wait_all_ready().await.unwrap();
     view
 }
@@ -200,7 +219,7 @@ fn a_node_that_could_not_start_again_postpones_its_repair_and_delays_no_other() 
             let problems = view["problems"].to_string();
             total(view, "files_repaired") == 1 && problems.contains("cannot restart")
         };
-        wait_for_view(&api, "the repair of node 2", is_postponed).await;
+        wait_for_view(&cluster, &api, "the repair of node 2", is_postponed).await;
         assert!(!cluster.log(1).contains("restarting to repair"));
         allow_restart();
         assert_eq!(
@@ -253,7 +272,7 @@ fn repairs_beside_a_damaged_leader(mut raft: RaftOptions) {
         scrub(&api).await;
         // No client uses the channel meanwhile, because a refused request also starts an election.
         let is_fetched = |view: &Value| total(view, "replicas_repaired") == 1;
-        wait_for_view(&api, "the follower's repair", is_fetched).await;
+        wait_for_view(&cluster, &api, "the follower's repair", is_fetched).await;
         assert_ne!(api.leader_of(channel, SOON).await.unwrap(), leader);
         cluster.wait_all_ready().await.unwrap();
         for api in cluster.apis(&[leader, follower, intact]) {
@@ -300,7 +319,7 @@ fn reads_and_backups_use_an_intact_replica() {
             assert!(output.status.success(), "{}", said(&output));
         }
         let is_repaired = |view: &Value| is_healthy(view) && total(view, "replicas_repaired") == 2;
-        wait_for_view(&cluster.api(3), "two repairs", is_repaired).await;
+        wait_for_view(&cluster, &cluster.api(3), "two repairs", is_repaired).await;
         cluster.wait_all_ready().await.unwrap();
         for each in &filled {
             assert_intact(&cluster, each).await;
@@ -328,7 +347,9 @@ fn scans_of_many_channels_use_an_intact_replica() {
                 assert_ne!(pages.as_ref().err().and_then(|it| it.status()), Some(500));
                 pages.map_err(|error| error.to_string())
             });
-            reading.await.unwrap().len() as u64
+            let pages = reading.await;
+            let pages = pages.unwrap_or_else(|error| panic!("{error}{}", exits(&cluster)));
+            pages.len() as u64
         };
         let counts = tokio::join!(
             read(&first, &search),
@@ -399,8 +420,9 @@ fn a_file_that_would_stall_the_node_is_removed_and_only_its_channel_stops() {
                 .then_some(())
                 .ok_or("it is still there".to_owned())
         });
-        removed.await.unwrap();
-        wait_for_view(&api, "the report", |view| {
+        let removed = removed.await;
+        removed.unwrap_or_else(|error| panic!("{error}{}", exits(&cluster)));
+        wait_for_view(&cluster, &api, "the report", |view| {
             view["channels_without_copy"] == 1
         })
         .await;
@@ -464,7 +486,7 @@ fn the_periodic_scrub_repairs_the_directory_and_the_metadata_of_a_node() {
             }
             api.post(&filled[0].channel, "ann", family).await.unwrap();
             cluster.start_node(3).unwrap();
-            wait_for_view(&api, "a repair", |view| {
+            wait_for_view(&cluster, &api, "a repair", |view| {
                 is_healthy(view) && total(view, "files_repaired") > before
             })
             .await;
@@ -532,7 +554,7 @@ fn a_divergence_is_reported_in_busy_and_idle_channels_and_all_copies_stay() {
             assert!(said(&output).contains(&problem), "{}", said(&output));
         }
         cluster.restart(3).await.unwrap();
-        let view = wait_for_view(&cluster.api(3), "the report", |view| {
+        let view = wait_for_view(&cluster, &cluster.api(3), "the report", |view| {
             view["replicas_diverged"] == 2
         })
         .await;

@@ -23,8 +23,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 use crate::edge;
+use crate::engine::{Family, Step};
 use crate::error::Error;
 use crate::group::Group;
+use crate::keys;
 use crate::store::Store;
 use crate::types::GroupId;
 pub(crate) use ledger::{Ledger, NAME as LEDGER};
@@ -194,7 +196,13 @@ impl Store {
     /// Records whether other nodes can repair group 0. Only then does a failed read of it lead to a repair.
     pub fn set_has_peers(&self, has_peers: bool) {
         if self.tracker().has_peers.swap(has_peers, Ordering::Relaxed) != has_peers {
-            self.set_fact_unsynced(HAS_PEERS_FACT, vec![has_peers.into()]);
+            let step = Step::Put {
+                family: Family::Facts,
+                key: keys::fact(HAS_PEERS_FACT),
+                value: vec![has_peers.into()],
+            };
+            // An idle node has no other fsync, and the next start may depend on this fact.
+            self.write(vec![step], true, Box::new(drop));
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use accord_storage::{DueChange, Entry, Error, GroupId, Order, Row, Store, Table, Vote, Write};
@@ -149,6 +150,14 @@ fn scrub(store: &Store) -> Vec<String> {
         next = number + 1;
     }
     store.damage().files
+}
+
+fn wait_until(store: &Store, holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline);
+        store.rest(Duration::from_millis(50)).unwrap();
+    }
 }
 
 fn repaired(store: Store, dir: &Path) -> Store {
@@ -317,11 +326,7 @@ fn a_background_compaction_reports_a_damaged_file() {
         store.sync().unwrap();
         store.begin_scrub().unwrap();
     }
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while store.damage().blocking.is_empty() {
-        assert!(Instant::now() < deadline);
-        store.rest(Duration::from_millis(50)).unwrap();
-    }
+    wait_until(&store, || !store.damage().blocking.is_empty());
     store.sync().unwrap();
 }
 
@@ -360,4 +365,34 @@ fn metadata_without_an_intact_copy_keeps_the_store_closed() {
         .for_each(|file| flip(file, 20));
     let refused = Store::open(options(dir.path())).err().unwrap();
     assert!(refused.to_string().contains("is damaged"), "{refused}");
+}
+
+/// Each start fails on one file of the directory, and schedules its removal.
+#[test]
+fn a_killed_node_with_peers_restarts_until_its_directory_is_set_aside() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let directory = store.group(GroupId(0)).unwrap();
+    for term in 1..=3 {
+        wait(|done| directory.save_vote(Vote { term, ..VOTE }, done)).unwrap();
+        store.begin_scrub().unwrap();
+    }
+    let synced = store.synced_sequence();
+    store.set_has_peers(true);
+    wait_until(&store, || store.synced_sequence() > synced);
+    let killed = copy_of(dir.path());
+    for file in files(killed.path(), "sst") {
+        let bytes = fs::read(&file).unwrap();
+        if let Some(at) = bytes.windows(8).rposition(|it| it == b"namerows") {
+            flip(&file, at);
+        }
+    }
+    let start = || {
+        let mut options = options(killed.path());
+        options.restart = Some(|| ());
+        options.on_fatal = Arc::new(|_| ());
+        let store = Store::open(options).unwrap();
+        content(&store, 0).map(|_| store.groups_set_aside()).ok()
+    };
+    assert_eq!((0..4).find_map(|_| start()), Some(vec![GroupId(0)]));
 }

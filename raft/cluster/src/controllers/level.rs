@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use accord_machine::DIRECTORY;
 use accord_machine::ToCommand;
 use accord_machine::directory;
+use accord_machine::directory::roster::NodeState;
 use tokio::time::Instant;
 
 use super::directory::DirectoryWatch;
 use super::directory::Watched;
 use super::runner::Controller;
 use super::runner::Next;
+use super::scrub;
 use crate::api::ReadError;
 use crate::api::storage_error;
 
@@ -28,7 +31,7 @@ pub(crate) struct FeatureLevel {
 impl FeatureLevel {
     pub(crate) async fn start(directory: DirectoryWatch) -> Self {
         FeatureLevel {
-            directory: directory.of(|it| it.level).await,
+            directory: directory.of(|it| it.level + it.roster).await,
             rising: None,
         }
     }
@@ -42,6 +45,11 @@ impl Controller for FeatureLevel {
         let (ctx, witness) = (&groups.ctx, &groups.witness);
         let level = directory::level(&replica.rows).map_err(storage_error)?;
         witness.set_level(level);
+        // A start that cannot read the directory needs this answer. A directory that is set aside is not complete.
+        if level >= scrub::LEVEL && ctx.store.loss(DIRECTORY).is_none() {
+            let nodes = ctx.roster.latest().nodes(|it| it != NodeState::Joining);
+            ctx.store.set_has_peers(nodes.len() > 1);
+        }
         let is_whole = witness.others().iter().all(|node| ctx.is_up(*node));
         let next = witness
             .level_offered_by_all()

@@ -194,7 +194,6 @@ impl Controller for Pauses {
         let scrub = Arc::clone(&self.scrub);
         let (store, has_level) = (&scrub.ctx.store, scrub.has_level());
         let has_peers = has_level && scrub.ctx.nodes().len() > 1;
-        store.set_has_peers(has_peers);
         self.close_halted().await;
         self.assess().await;
         let damage = store.damage();
