@@ -8,6 +8,7 @@
 
 mod block;
 mod erase;
+mod inspect;
 mod manifest;
 mod mirror;
 mod salvage;
@@ -36,6 +37,7 @@ use crate::types::GroupId;
 pub use crate::step::{Family, Mode, Step};
 #[cfg(any(test, feature = "fuzzing"))]
 pub use block::decode_block;
+pub use inspect::inspect;
 pub use verify::TableFile;
 
 /// The maximum number of files that RocksDB keeps open. They share the file descriptor limit with sockets.
@@ -43,6 +45,8 @@ const OPEN_FILES_MAX: i32 = 512;
 /// Limits on RocksDB's info log, large enough to diagnose the last few starts.
 const INFO_LOG_BYTES_MAX: usize = 4 << 20;
 const INFO_LOG_FILES_MAX: usize = 4;
+/// The block cache of a read-only instance.
+const READ_ONLY_CACHE_BYTES: usize = 4 << 20;
 const LOG_MEMTABLE_BYTES: usize = 32 << 20;
 /// Staggers the log memtable size by node id, across this many distinct sizes. Replicas write the same data,
 /// so with equal sizes they would all compact at the same time and no majority would be fast.
@@ -123,7 +127,7 @@ pub struct Engine {
     compaction: CompactionThrottle,
     /// The journal sequence number that the most recently requested flush will cover.
     flushing_to: AtomicU64,
-    /// The journal file that held the last record at startup, or the database directory if there was none.
+    /// The journal file that held the last record at startup, or the journal's directory if there was none.
     last_segment_path: PathBuf,
     /// Whether any journal records were replayed at startup.
     has_replayed: bool,
@@ -131,7 +135,7 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Opens the database in `dir`, creating it if necessary, and replays the journal.
+    /// Opens the database in `dir`, creating it if necessary, and replays the journal. Call [`inspect()`] first.
     ///
     /// # Errors
     /// Returns [`OpenError::Damaged`] if the database or the journal is corrupt.
@@ -163,7 +167,7 @@ impl Engine {
             compaction,
             flushing_to: AtomicU64::new(0),
             has_replayed,
-            last_segment_path: found.newest().unwrap_or_else(|| dir.to_path_buf()),
+            last_segment_path: found.end(),
             alarm: alarm.clone(),
         })
     }
@@ -226,6 +230,15 @@ impl Engine {
             }
             flushed => flushed.map_err(rocksdb::Error::into_string),
         }
+    }
+
+    /// Replaces the journal, the MANIFEST and `CURRENT` with new files, without reading the old ones.
+    pub fn renew_files(&self) -> Result<(), String> {
+        // Only a flush that has something to write changes the MANIFEST.
+        let mut batch = Batch::default();
+        batch.delete(keys::UNUSED);
+        write_to_memtables(&self.db, batch)?;
+        self.clear_journal()
     }
 
     /// Returns the sequence number of the last batch written to the journal. It decreases only if data is
@@ -439,6 +452,14 @@ impl Engine {
     }
 }
 
+/// Opens the database without writing to any file. It lacks the writes that are only in the journal.
+fn open_read_only(dir: &Path, options: &Options, mode: Mode) -> Result<DB, String> {
+    let compaction = CompactionThrottle::default();
+    let families = column_families(options.node, READ_ONLY_CACHE_BYTES, &compaction, mode);
+    DB::open_cf_descriptors_read_only(&database_options(options), dir, families, false)
+        .map_err(rocksdb::Error::into_string)
+}
+
 fn family_handle(db: &DB, family: Family) -> &ColumnFamily {
     let name = match family {
         Family::Facts => rocksdb::DEFAULT_COLUMN_FAMILY_NAME,
@@ -537,10 +558,13 @@ impl Rows<'_> {
 
 fn database_options(options: &Options) -> rocksdb::Options {
     // The journal covers the memtables, so shutdown need not wait for a flush. The Rust binding has no
-    // setter for this option.
+    // setters for these options.
     let mut database = rocksdb::Options::default()
-        .get_options_from_string("avoid_flush_during_shutdown=true")
-        .expect("RocksDB 11 supports this option");
+        .get_options_from_string("avoid_flush_during_shutdown=true;max_manifest_space_amp_pct=0")
+        .expect("RocksDB 11 supports these options");
+    // With no space amplification either, every flush and compaction writes a new MANIFEST and `CURRENT` from memory.
+    // The binding has no other way to replace a damaged one while the database is open.
+    database.set_max_manifest_file_size(1);
     database.create_if_missing(true);
     database.create_missing_column_families(true);
     // Without atomic flushes, the SST files of one column family could be ahead of another's.
@@ -699,6 +723,9 @@ pub fn classify_open_error(dir: &Path, detail: String) -> OpenError {
 
 /// Returns the last RocksDB file name in `text`, without its directory.
 fn named_file(text: &str) -> Option<String> {
+    if let Some(number) = foreign_file(text) {
+        return Some(format!("{number:06}.sst"));
+    }
     text.split(|c: char| c.is_whitespace() || "'\"(),:;".contains(c))
         .filter_map(|word| word.rsplit('/').next())
         .map(|name| name.trim_end_matches('.'))
@@ -711,6 +738,12 @@ fn named_file(text: &str) -> Option<String> {
                 || *name == "CURRENT"
         })
         .map(str::to_owned)
+}
+
+/// Returns the number of the SST file that an error reports as another one than the MANIFEST lists.
+fn foreign_file(text: &str) -> Option<u64> {
+    let (_, rest) = text.split_once("Mismatch in unique ID on table file ")?;
+    rest.split('.').next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -727,6 +760,10 @@ mod tests {
         assert_eq!(
             found("Corruption: /data/db/MANIFEST-000004 may be corrupted."),
             Some("MANIFEST-000004".into())
+        );
+        assert_eq!(
+            found("Corruption: Mismatch in unique ID on table file 12. Expected: {1,2}"),
+            Some("000012.sst".into())
         );
         assert_eq!(found("Corruption: checksum mismatch"), None);
         assert_eq!(found("see ./what.sst and .sst"), None);

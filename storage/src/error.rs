@@ -89,9 +89,9 @@ pub enum OpenError {
     },
     #[error(
         "{} is damaged: {detail}. Acknowledged messages may be missing from it, so this node must not \
-         serve. While the other nodes are running, run `accord rejoin --config FILE --node ID` to move the \
-         store aside and prepare an empty one. `accord serve` then restores the data from the other \
-         replicas", file.display()
+         serve. If you have the intact file, put it back. Otherwise, while the other nodes are running, run \
+         `accord rejoin --config FILE --node ID` to move the store aside and prepare an empty one. \
+         `accord serve` then restores the data from the other replicas", file.display()
     )]
     Damaged {
         /// The damaged file, or the directory when RocksDB names no file.

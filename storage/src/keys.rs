@@ -45,6 +45,9 @@ pub const MIRROR: &[u8] = &[0; GROUP_BYTES + 1];
 /// The mirror's copy of [`JOURNAL`], which follows all its other keys.
 #[cfg(not(feature = "sim"))]
 pub const MIRROR_JOURNAL: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, u8::MAX];
+/// A key of the default column family that never has a value.
+#[cfg(not(feature = "sim"))]
+pub const UNUSED: &[u8] = b"unused";
 pub const REPAIRED: &[u8] = b"repaired";
 const LOSS_PREFIX: &[u8] = b"loss/";
 const MARKED_PREFIX: &[u8] = b"marked/";

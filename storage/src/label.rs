@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use crate::options::Options;
+
 /// The label's file name in the data directory.
 pub const NAME: &str = "accord-store";
 
@@ -17,6 +19,13 @@ pub struct Label {
 }
 
 impl Label {
+    pub fn of(options: &Options) -> Label {
+        Label {
+            cluster: options.cluster.clone(),
+            node: options.node,
+        }
+    }
+
     /// Reads the label in `dir`. Returns `None` if it is missing or corrupt.
     pub fn read(dir: &Path) -> Option<Label> {
         Label::decode(&fs::read_to_string(dir.join(NAME)).ok()?)

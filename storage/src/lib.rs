@@ -10,7 +10,7 @@
 //! - Installing a snapshot is atomic.
 //! - Opening a directory detects the loss of acknowledged writes.
 //! - After a failed write, the store accepts no more. A damaged journal or manifest is rejected with an
-//!   error that names it.
+//!   error that names it, before any file is changed.
 //! - A read returns correct data or an error. A damaged SST file affects only the groups that it makes unreadable.
 //!
 //! Entries and rows are opaque bytes here. No other crate uses RocksDB.

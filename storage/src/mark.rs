@@ -17,8 +17,9 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use memmap2::MmapRaw;
 
@@ -36,6 +37,13 @@ const DOMAIN: &[u8] = b"accord acknowledged 1";
 
 /// The mark of an open store. The writer thread updates it, and the maintenance thread fsyncs it.
 pub struct Mark {
+    dir: PathBuf,
+    /// The file and its sequence number. The lock is not held during an fsync.
+    current: Mutex<(Arc<Slots>, u64)>,
+}
+
+/// A mapped file.
+struct Slots {
     file: File,
     map: MmapRaw,
     /// The number of updates so far. Its lowest bit selects the next slot.
@@ -87,10 +95,56 @@ impl Mark {
     /// # Errors
     /// Fails on an I/O error.
     pub fn open(dir: &Path, sequence: u64) -> io::Result<Self> {
-        let file = File::options()
-            .read(true)
-            .write(true)
-            .open(dir.join(NAME))?;
+        let slots = Slots::open(&dir.join(NAME), sequence)?;
+        Ok(Self {
+            dir: dir.to_path_buf(),
+            current: Mutex::new((Arc::new(slots), sequence)),
+        })
+    }
+
+    /// Records that all writes up to `sequence` are durable. The update survives a process crash immediately,
+    /// and a power failure after [`sync`](Self::sync).
+    pub fn write(&self, sequence: u64) {
+        let mut current = self.current();
+        current.0.write(sequence);
+        current.1 = sequence;
+    }
+
+    /// Fsyncs the mark if it changed since the last fsync.
+    ///
+    /// # Errors
+    /// Fails on an I/O error. Do not retry: a second fsync may falsely report success.
+    pub fn sync(&self) -> io::Result<()> {
+        let slots = Arc::clone(&self.current().0);
+        slots.sync()
+    }
+
+    /// Replaces the file with a new one, atomically. Only one thread may call this at a time.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn renew(&self) -> io::Result<()> {
+        let (path, sequence) = (self.dir.join(NAME), self.current().1);
+        let temporary = path.with_extension("new");
+        fs::write(&temporary, [0; FILE_BYTES])?;
+        let mut slots = Arc::new(Slots::open(&temporary, sequence)?);
+        let mut current = self.current();
+        slots.write(current.1);
+        fs::rename(temporary, path)?;
+        std::mem::swap(&mut current.0, &mut slots);
+        drop(current);
+        File::open(&self.dir)?.sync_all()
+    }
+
+    fn current(&self) -> MutexGuard<'_, (Arc<Slots>, u64)> {
+        // Poisoning is harmless: no critical section can leave a partial update.
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Slots {
+    fn open(path: &Path, sequence: u64) -> io::Result<Self> {
+        let file = File::options().read(true).write(true).open(path)?;
         // Writing to the mapping past the end of the file would raise SIGBUS, as does writing to an
         // unreadable page.
         file.set_len(FILE_BYTES as u64)?;
@@ -107,13 +161,12 @@ impl Mark {
         Ok(mark)
     }
 
-    /// Records that all writes up to `sequence` are durable. Only one thread may call this at a time. The
-    /// update survives a process crash immediately, and a power failure after [`sync`](Self::sync).
+    /// Overwrites the older slot. Only one thread may call this at a time.
     #[expect(
         unsafe_code,
         reason = "a mutable slice must not alias memory that the kernel may read at any time"
     )]
-    pub fn write(&self, sequence: u64) {
+    fn write(&self, sequence: u64) {
         let turn = self.turns.load(Ordering::Relaxed);
         let at = match turn % 2 {
             0 => 0,
@@ -128,11 +181,7 @@ impl Mark {
         self.turns.store(turn + 1, Ordering::Release);
     }
 
-    /// Fsyncs the mark if it changed since the last fsync.
-    ///
-    /// # Errors
-    /// Fails on an I/O error. Do not retry: a second fsync may falsely report success.
-    pub fn sync(&self) -> io::Result<()> {
+    fn sync(&self) -> io::Result<()> {
         let turns = self.turns.load(Ordering::Acquire);
         if self.synced.load(Ordering::Relaxed) != turns {
             self.file.sync_data()?;
@@ -191,7 +240,11 @@ mod tests {
             assert_eq!(find(dir.path()).unwrap(), MarkState::Upto(sequence));
         }
         mark.sync().unwrap();
-        assert_eq!(mark.synced.load(Ordering::Relaxed), 5);
+        assert_eq!(mark.current().0.synced.load(Ordering::Relaxed), 5);
+        mark.renew().unwrap();
+        assert_eq!(find(dir.path()).unwrap(), MarkState::Upto(100));
+        mark.write(101);
+        assert_eq!(find(dir.path()).unwrap(), MarkState::Upto(101));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Opens and closes a node's store, and provides the operations that need no open group.
 
+use std::path::Path;
 #[cfg(test)]
 use std::sync::Mutex;
 #[cfg(test)]
@@ -55,6 +56,9 @@ struct Handle {
 impl Store {
     /// Opens the store in `options.dir`, creating it if necessary. Replays the journal since the last flush,
     /// which can take a second. That time does not depend on the total amount of data.
+    ///
+    /// # Errors
+    /// See [`OpenError`]. A store that is refused as damaged, or as another node's, keeps its files as they are.
     pub fn open(options: Options) -> Result<Store, OpenError> {
         let dir = &options.dir;
         let io = |source| OpenError::Io {
@@ -63,10 +67,7 @@ impl Store {
         };
         let database = dir.join(DATABASE);
         let lock = edge::claim(dir, &[DATABASE, JOURNAL])?;
-        let label = Label {
-            cluster: options.cluster.clone(),
-            node: options.node,
-        };
+        let label = Label::of(&options);
         // Without a label, the files of an interrupted creation would look like another program's.
         if crate::data_dir::is_unused(dir) {
             edge::write_label(dir, &label);
@@ -435,15 +436,30 @@ pub(crate) fn check_or_init_metadata(
     found: MarkState,
     options: &Options,
 ) -> Result<[u8; 16], OpenError> {
+    let fact = |key: &[u8]| engine.get_unchecked(Family::Facts, key);
+    let end = engine.last_segment_path();
+    let identity = check_metadata(engine.sequence(), end, &fact, found, options)?;
+    identity.map_or_else(|| init_metadata(engine, options), Ok)
+}
+
+/// Reads a row of the default column family.
+type ReadFact<'a> = dyn Fn(&[u8]) -> Result<Option<Vec<u8>>, String> + 'a;
+
+/// Validates the metadata of a store whose last write is `sequence`, in the file `end`. Returns the store's identity,
+/// or `None` if it is new.
+pub(crate) fn check_metadata(
+    sequence: u64,
+    end: &Path,
+    read: &ReadFact<'_>,
+    found: MarkState,
+    options: &Options,
+) -> Result<Option<[u8; 16]>, OpenError> {
     let dir = &options.dir;
     let damaged = |detail: &str| OpenError::Damaged {
         file: dir.join(DATABASE),
         detail: detail.into(),
     };
-    let fact = |key: &[u8]| match engine.get(Family::Facts, key) {
-        Ok(found) => Ok(found),
-        Err(error) => Err(damaged(&error.to_string())),
-    };
+    let fact = |key: &[u8]| read(key).map_err(|error| damaged(&error));
     // Check the format first, because other formats may give the remaining data a different meaning.
     let format = fact(keys::FORMAT_FACT)?
         .map(|format| <[u8; 4]>::try_from(format).map(u32::from_be_bytes))
@@ -458,9 +474,9 @@ pub(crate) fn check_or_init_metadata(
             supported: keys::RAISED_FORMAT,
         });
     }
-    check_acknowledged(engine, found)?;
-    if engine.sequence() == 0 {
-        return init_metadata(engine, options);
+    check_acknowledged(sequence, end, found)?;
+    if sequence == 0 {
+        return Ok(None);
     }
     let fact = |key: &[u8]| {
         let found = fact(key)?;
@@ -499,20 +515,26 @@ pub(crate) fn check_or_init_metadata(
     }
     fact(keys::IDENTITY_FACT)?
         .try_into()
+        .map(Some)
         .map_err(|_| damaged("its identity has the wrong length"))
 }
 
 /// Checks that the store has every acknowledged write.
-pub(crate) fn check_acknowledged(engine: &Engine, found: MarkState) -> Result<(), OpenError> {
-    let sequence = engine.sequence();
+pub(crate) fn check_acknowledged(
+    sequence: u64,
+    end: &Path,
+    found: MarkState,
+) -> Result<(), OpenError> {
     if let MarkState::Upto(acknowledged) = found
         && sequence < acknowledged
     {
         return Err(OpenError::Damaged {
-            file: engine.last_segment_path().to_path_buf(),
+            file: end.to_path_buf(),
             detail: format!(
                 "it ends at write {sequence}, but writes up to {acknowledged} were acknowledged: the end \
-                 of the write-ahead log or of the database's manifest is missing"
+                 of the write-ahead log or of the database's manifest is missing, or the file `{}` is \
+                 another store's",
+                mark::NAME
             ),
         });
     }

@@ -1,4 +1,4 @@
-//! Opens the engine, and first performs the repairs that are due.
+//! Opens the engine, and first inspects the store and performs the repairs that are due.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::{HAS_PEERS_FACT, Ledger, Verdict};
 use crate::alarm::Alarm;
-use crate::engine::{Engine, Family, Mode, Step, TableFile, classify_open_error};
+use crate::engine::{Engine, Family, Mode, Step, TableFile, classify_open_error, inspect};
 use crate::error::OpenError;
 use crate::keys;
 use crate::mark::MarkState;
@@ -22,16 +22,14 @@ pub fn open(
     alarm: &Alarm,
     mark: MarkState,
 ) -> Result<Engine, OpenError> {
-    let (damage, mut engine) = (
-        alarm.damage(),
-        Engine::open(dir, options, alarm, Mode::Serve)?,
-    );
+    let damage = alarm.damage();
     let mut ledger = damage.state().ledger.clone();
-    if engine.sequence() == 0 {
+    let damaged = inspect(dir, options, mark, &ledger)?;
+    if damaged.is_none() {
         // The ledger describes an earlier store in this directory.
         ledger = Ledger::default();
     }
-    for file in engine.check_files() {
+    for file in damaged.into_iter().flatten() {
         damage.record(
             None,
             Some(&file.name),
@@ -40,13 +38,10 @@ pub fn open(
         // The mirror makes the repair of the node's metadata independent of any peer.
         *ledger.files.entry(file.name).or_default() |= file.family == Family::Facts;
     }
-    if ledger.is_due() {
-        drop(engine);
-        if !salvage(dir, options, alarm, mark, &ledger)? {
-            alarm.forbid_restart();
-        }
-        engine = Engine::open(dir, options, alarm, Mode::Serve)?;
+    if ledger.is_due() && !salvage(dir, options, alarm, mark, &ledger)? {
+        alarm.forbid_restart();
     }
+    let engine = Engine::open(dir, options, alarm, Mode::Serve)?;
     ledger.files.retain(|_, is_due| !*is_due);
     ledger.groups.retain(|_, is_due| !*is_due);
     let was_listed = damage.change(|state| {
@@ -101,7 +96,7 @@ fn salvage(
     if metadata.is_empty() && files.is_empty() && groups.is_empty() {
         return Ok(false);
     }
-    check_acknowledged(&engine, mark)?;
+    check_acknowledged(engine.sequence(), engine.last_segment_path(), mark)?;
     let uses_filters = !engine.has_damaged_filter(&files);
     if !metadata.is_empty() {
         engine.restore_from_mirror().map_err(failed)?;

@@ -1,9 +1,11 @@
-//! Verifies SST files, and finds the groups that a damaged one affects. All functions here block.
+//! Verifies SST files, finds the groups that a damaged one affects, and replaces the other files. All functions here block.
 
 use std::time::Duration;
 
 use crate::core::Core;
+use crate::edge;
 use crate::error::Error;
+use crate::label::Label;
 use crate::store::Store;
 use crate::types::GroupId;
 
@@ -17,18 +19,20 @@ pub enum Verdict {
 }
 
 impl Store {
-    /// Moves the data of the journal into SST files, unless the disk is too full. Returns the number of the newest
-    /// file.
+    /// Moves the data of the journal into SST files, and replaces every other file that a start needs, unless the disk
+    /// is too full. Returns the number of the newest SST file.
     ///
     /// # Errors
     /// Fails if the store is closed or has failed.
     pub fn begin_scrub(&self) -> Result<u64, Error> {
         let core = self.core();
         if self.has_room(0)
-            && let Err(reason) = core.engine.flush(true)
+            && let Err(reason) = renew_files(core)
         {
             self.rest(Duration::ZERO)?;
-            core.fail(format!("a flush failed: {reason}"));
+            core.fail(format!(
+                "a scrub could not replace the store's files: {reason}"
+            ));
         }
         core.queue.check()?;
         Ok(core.engine.table_files().last().map_or(0, |it| it.number))
@@ -116,6 +120,14 @@ impl Store {
             false => Ok(()),
         }
     }
+}
+
+/// Writes the files that no start can repair again, from memory. That needs no test for damage, and so misses none.
+fn renew_files(core: &Core) -> Result<(), String> {
+    edge::write_label(&core.options.dir, &Label::of(&core.options));
+    let renewed = core.mark.renew();
+    renewed.map_err(|error| format!("the acknowledged mark: {error}"))?;
+    core.engine.renew_files()
 }
 
 /// Records the damaged file on which a compaction has failed.

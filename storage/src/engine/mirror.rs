@@ -4,7 +4,9 @@
 //! [`keys::MIRROR`], in the same batch. Older releases do not do that. The mirror is current exactly if its journal
 //! sequence number is that of the last batch.
 
-use super::{Batch, Engine, Family, Step, write_to_memtables};
+use rocksdb::{DB, ReadOptions};
+
+use super::{Batch, Engine, Family, Step, family_handle, write_to_memtables};
 use crate::keys;
 
 /// The size of one batch of a copy.
@@ -95,6 +97,30 @@ impl Engine {
         batch.put_cf(self.family(family), key, self.sequence().to_be_bytes());
         self.publish(batch)
     }
+}
+
+/// Checks that the whole mirror is readable, and that it has the journal sequence number `number`, if there is one.
+pub(super) fn check(db: &DB, number: Option<u64>) -> Result<(), String> {
+    let mut options = ReadOptions::default();
+    options.set_iterate_range(keys::MIRROR..keys::MIRROR_JOURNAL);
+    let mut rows = db.raw_iterator_cf_opt(family_handle(db, Family::Rows), options);
+    rows.seek_to_first();
+    while rows.valid() {
+        rows.next();
+    }
+    rows.status().map_err(rocksdb::Error::into_string)?;
+    match number {
+        Some(number) if get(db, FACTS_END)?.is_none_or(|it| it != number.to_be_bytes()) => {
+            Err("the copy is outdated".into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Reads the copy of a row of the default column family.
+pub(super) fn get(db: &DB, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
+    let found = db.get_cf(family_handle(db, Family::Rows), mirrored(key));
+    found.map_err(rocksdb::Error::into_string)
 }
 
 fn mirrored(key: &[u8]) -> Vec<u8> {

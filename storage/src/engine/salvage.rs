@@ -13,10 +13,9 @@ use std::path::Path;
 use rocksdb::{DB, ReadOptions};
 
 use super::table::{Part, Table, Unreadable};
-use super::verify::TableFile;
-use super::{Batch, Engine, Family, Mode, block, column_families, database_options};
-use super::{family_handle, manifest, write_to_memtables};
-use crate::compaction::CompactionThrottle;
+use super::verify::{TableFile, is_foreign};
+use super::{Batch, Engine, Family, Mode, block};
+use super::{family_handle, manifest, open_read_only, write_to_memtables};
 use crate::keys;
 use crate::options::Options;
 use crate::types::GroupId;
@@ -27,8 +26,6 @@ const PREFIX_BYTES: usize = keys::GROUP_BYTES + 1 + 4;
 const GAP_BYTES_MAX: u64 = 64 << 10;
 /// The size of one atomic write.
 const BATCH_BYTES: usize = 4 << 20;
-/// The block cache of the second, read-only instance.
-const CACHE_BYTES: usize = 4 << 20;
 /// The extension under which a removed file is kept until all its groups are repaired.
 pub const KEPT_EXTENSION: &str = "damaged";
 
@@ -65,23 +62,16 @@ impl Engine {
         let mode = Mode::Salvage {
             uses_filters: !survey.has_damaged_filter,
         };
-        let families = column_families(
-            options.node,
-            CACHE_BYTES,
-            &CompactionThrottle::default(),
-            mode,
-        );
-        let (database, ranges) = (database_options(options), self.ranges(file.family, survey));
-        let probed = DB::open_cf_descriptors_read_only(&database, self.db.path(), families, false)
-            .map(|db| {
-                for (group, keys) in ranges.iter().flat_map(|it| by_group(file.family, it)) {
-                    if read(&db, file.family, keys, |_, _| Ok(())) == Ok(false) {
-                        unreadable.insert(group);
-                    }
+        let ranges = self.ranges(file.family, survey);
+        let probed = open_read_only(self.db.path(), options, mode).map(|db| {
+            for (group, keys) in ranges.iter().flat_map(|it| by_group(file.family, it)) {
+                if read(&db, file.family, keys, |_, _| Ok(())) == Ok(false) {
+                    unreadable.insert(group);
                 }
-            });
+            }
+        });
         let resumed = self.db.enable_file_deletions();
-        probed.and(resumed).map_err(rocksdb::Error::into_string)?;
+        probed.and(resumed.map_err(rocksdb::Error::into_string))?;
         Ok(unreadable)
     }
 
@@ -125,8 +115,9 @@ impl Engine {
     }
 
     fn survey(&self, file: &TableFile) -> Survey {
-        let found = survey(&self.db.path().join(&file.name), file);
-        found.unwrap_or_else(|_| Survey {
+        let found = survey(&self.db.path().join(&file.name), file).ok();
+        let found = found.filter(|_| !is_foreign(&self.db, file));
+        found.unwrap_or_else(|| Survey {
             damaged: Vec::from([file.from.clone()..file.to.clone()]),
             ..Survey::default()
         })

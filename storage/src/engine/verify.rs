@@ -1,13 +1,15 @@
 //! Finds damaged SST files: by reading them, and from the errors of RocksDB's background work.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::time::Duration;
 
+use rocksdb::{DB, ReadOptions};
 use rustix::fs::Advice;
 
 use super::table::{Part, Table, Unreadable};
-use super::{Engine, FAMILIES, Family, LEVEL0_SLOWDOWN_FILES, LOG, ROWS, named_file};
+use super::{Engine, FAMILIES, Family, LEVEL0_SLOWDOWN_FILES, LOG, ROWS};
+use super::{family_handle, foreign_file, named_file};
 use crate::damage::Verdict;
 use crate::error::Error;
 use crate::keys;
@@ -37,26 +39,7 @@ pub struct TableFile {
 impl Engine {
     /// Lists the SST files, oldest first.
     pub fn table_files(&self) -> Vec<TableFile> {
-        let files = self.db.live_files().unwrap_or_default().into_iter();
-        let files = files.filter_map(|file| {
-            let name = file.name.trim_start_matches('/');
-            Some(TableFile {
-                number: name.strip_suffix(".sst")?.parse().ok()?,
-                name: name.to_owned(),
-                family: match file.column_family_name.as_str() {
-                    LOG => Family::Log,
-                    ROWS => Family::Rows,
-                    _ => Family::Facts,
-                },
-                level: file.level.unsigned_abs().into(),
-                size: file.size as u64,
-                from: file.start_key.unwrap_or_default(),
-                to: keys::after(&file.end_key?),
-            })
-        });
-        let mut files: Vec<_> = files.collect();
-        files.sort_by_key(|file| file.number);
-        files
+        table_files(&self.db)
     }
 
     pub fn table_file(&self, name: &str) -> Option<TableFile> {
@@ -72,30 +55,7 @@ impl Engine {
         file: &TableFile,
         pace: &mut dyn FnMut() -> Result<(), Error>,
     ) -> Result<Verdict, Error> {
-        let mut table = match Table::open(&self.db.path().join(&file.name), file.size) {
-            Ok(table) => table,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let is_live = self.table_file(&file.name).is_some();
-                return Ok(if is_live {
-                    Verdict::Damaged
-                } else {
-                    Verdict::Gone
-                });
-            }
-            Err(error) => return Err(Error::Read(format!("{}: {error}", file.name))),
-        };
-        let mut paced = Ok(());
-        let walked = table.walk(|table, part| match part {
-            Part::Data(block) => {
-                table.verify(block)?;
-                paced = pace();
-                paced.as_ref().copied().map_err(|_| Unreadable)
-            }
-            Part::RangeDeletions(_) => Ok(()),
-            Part::UnknownData | Part::DamagedFilter => Err(Unreadable),
-        });
-        debug_assert!(walked.is_err() || table.verified_bytes() == file.size);
-        paced.map(|()| walked.map_or(Verdict::Damaged, |()| Verdict::Intact))
+        verify(&self.db, file, pace)
     }
 
     /// Drops a file from the page cache, where the bytes may be damaged although they are intact on the disk.
@@ -104,18 +64,6 @@ impl Engine {
             // This is only advice, so a failure changes nothing.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
         }
-    }
-
-    /// Lists the files that are missing or too short, and the damaged files of the node's metadata. Reads only the
-    /// latter, which are small.
-    pub fn check_files(&self) -> Vec<TableFile> {
-        let mut files = self.table_files();
-        files.retain(|file| {
-            let size = fs::metadata(self.db.path().join(&file.name)).map(|it| it.len());
-            (file.family == Family::Facts || !size.is_ok_and(|size| size >= file.size))
-                && self.verify(file, &mut || Ok(())) == Ok(Verdict::Damaged)
-        });
-        files
     }
 
     /// Returns the file that the last failed compaction names, or `Err` if a flush has failed. RocksDB's C interface
@@ -154,4 +102,73 @@ impl Engine {
         let mut tail = Vec::new();
         log.read_to_end(&mut tail).map(|_| tail)
     }
+}
+
+pub(super) fn table_files(db: &DB) -> Vec<TableFile> {
+    let files = db.live_files().unwrap_or_default().into_iter();
+    let files = files.filter_map(|file| {
+        let name = file.name.trim_start_matches('/');
+        Some(TableFile {
+            number: name.strip_suffix(".sst")?.parse().ok()?,
+            name: name.to_owned(),
+            family: match file.column_family_name.as_str() {
+                LOG => Family::Log,
+                ROWS => Family::Rows,
+                _ => Family::Facts,
+            },
+            level: file.level.unsigned_abs().into(),
+            size: file.size as u64,
+            from: file.start_key.unwrap_or_default(),
+            to: keys::after(&file.end_key?),
+        })
+    });
+    let mut files: Vec<_> = files.collect();
+    files.sort_by_key(|file| file.number);
+    files
+}
+
+pub(super) fn verify(
+    db: &DB,
+    file: &TableFile,
+    pace: &mut dyn FnMut() -> Result<(), Error>,
+) -> Result<Verdict, Error> {
+    let mut table = match Table::open(&db.path().join(&file.name), file.size) {
+        Ok(table) => table,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let is_live = table_files(db).iter().any(|it| it.name == file.name);
+            return Ok(if is_live {
+                Verdict::Damaged
+            } else {
+                Verdict::Gone
+            });
+        }
+        Err(error) => return Err(Error::Read(format!("{}: {error}", file.name))),
+    };
+    let mut paced = Ok(());
+    let walked = table.walk(|table, part| match part {
+        Part::Data(block) => {
+            table.verify(block)?;
+            paced = pace();
+            paced.as_ref().copied().map_err(|_| Unreadable)
+        }
+        Part::RangeDeletions(_) => Ok(()),
+        Part::UnknownData | Part::DamagedFilter => Err(Unreadable),
+    });
+    debug_assert!(walked.is_err() || table.verified_bytes() == file.size);
+    paced.map(|()| match walked.is_ok() && !is_foreign(db, file) {
+        true => Verdict::Intact,
+        false => Verdict::Damaged,
+    })
+}
+
+/// Returns whether another SST file has taken the file's place. Its checksums are correct, but RocksDB compares its id
+/// with the MANIFEST when a read opens it.
+pub(super) fn is_foreign(db: &DB, file: &TableFile) -> bool {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options.set_iterate_range(file.from.clone()..keys::after(&file.from));
+    let mut rows = db.raw_iterator_cf_opt(family_handle(db, file.family), options);
+    rows.seek_to_first();
+    rows.status()
+        .is_err_and(|error| foreign_file(error.as_ref()) == Some(file.number))
 }

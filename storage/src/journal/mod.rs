@@ -274,6 +274,10 @@ impl Journal {
             is_needed
         });
         for (old, is_retired) in free {
+            if !old.try_exists()? {
+                tracing::warn!(file = %old.display(), "a journal segment that is no longer needed is missing");
+                continue;
+            }
             if is_retired {
                 fs::remove_file(old)?;
                 // A power failure must not bring the file back.
@@ -492,7 +496,7 @@ mod tests {
         journal.sync().unwrap();
         drop(journal);
         let found = RecoveredJournal::scan(dir.path(), 0).unwrap();
-        let file = found.newest().unwrap();
+        let file = found.end();
         let mut bytes = fs::read(&file).unwrap();
         bytes[record::HEADER_BYTES + 150] ^= 1;
         fs::write(&file, bytes).unwrap();

@@ -68,10 +68,10 @@ impl RecoveredJournal {
         })
     }
 
-    /// Returns the path of the segment with the last record, or `None` if there are no records.
-    pub fn newest(&self) -> Option<PathBuf> {
-        let (file, last) = self.files.last()?;
-        (*last > 0).then(|| file.path(&self.dir))
+    /// Returns the path of the segment with the last record, or of the journal if there are no records.
+    pub fn end(&self) -> PathBuf {
+        let newest = self.files.last().filter(|(_, last)| *last > 0);
+        newest.map_or_else(|| self.dir.clone(), |(file, _)| file.path(&self.dir))
     }
 
     /// Passes each record after `persisted` to `take`, in order. Returns whether any record was replayed.

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::alarm::Alarm;
-use crate::damage::Verdict;
+use crate::damage::{Ledger, Verdict};
 use crate::error::{Error, OpenError};
+use crate::mark::MarkState;
 use crate::options::Options;
 use crate::records;
 use crate::sim::{self, Disk, Maps};
@@ -275,6 +276,17 @@ impl Engine {
     pub fn stop_background_work(&self) {}
 }
 
+/// Returns `None` for a new store. Opening a simulated disk deletes nothing, so the checks can follow it.
+pub fn inspect(
+    dir: &Path,
+    _: &Options,
+    _: MarkState,
+    _: &Ledger,
+) -> Result<Option<Vec<TableFile>>, OpenError> {
+    let disk = dir.parent().and_then(sim::mounted);
+    Ok(disk.filter(|it| it.sequence() > 0).map(|_| Vec::new()))
+}
+
 pub fn classify_open_error(dir: &Path, detail: String) -> OpenError {
     let dir = dir.to_path_buf();
     OpenError::Engine { dir, detail }
@@ -306,8 +318,8 @@ impl Engine {
         None
     }
 
-    pub fn check_files(&self) -> Vec<TableFile> {
-        Vec::new()
+    pub fn renew_files(&self) -> Result<(), String> {
+        Ok(())
     }
 
     pub fn verify(

@@ -47,6 +47,10 @@ impl Mark {
     pub fn sync(&self) -> io::Result<()> {
         Ok(())
     }
+
+    pub fn renew(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn disk(dir: &Path) -> io::Result<Disk> {

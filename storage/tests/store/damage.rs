@@ -22,7 +22,7 @@ const VOTE: Vote = Vote {
 
 /// Everything that a group can read.
 #[derive(Debug, PartialEq)]
-struct Content {
+pub struct Content {
     vote: Option<Vote>,
     entries: Vec<Entry>,
     rows: Vec<Row>,
@@ -41,7 +41,7 @@ fn noise(group: u64, number: u64, length: usize) -> Vec<u8> {
 }
 
 /// Writes two files per column family. The newer ones overwrite and delete data in the older ones, and destroy a group.
-fn filled() -> tempfile::TempDir {
+pub fn filled() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let (table, key) = (Table::State, |number: u64| {
@@ -106,7 +106,7 @@ fn content(store: &Store, number: u64) -> Result<Content, Error> {
     })
 }
 
-fn contents(dir: &Path) -> BTreeMap<u64, Content> {
+pub fn contents(dir: &Path) -> BTreeMap<u64, Content> {
     let copy = copy_of(dir);
     let store = open(copy.path());
     (1..=GROUPS)
@@ -167,7 +167,7 @@ fn repaired(store: Store, dir: &Path) -> Store {
 }
 
 /// Repairs the store, and checks that each group is unchanged or set aside. Returns the latter.
-fn assert_repairs(dir: &Path, before: &BTreeMap<u64, Content>, case: &str) -> Vec<GroupId> {
+pub fn assert_repairs(dir: &Path, before: &BTreeMap<u64, Content>, case: &str) -> Vec<GroupId> {
     let mut store = open(dir);
     // The node's metadata is repaired when the store opens.
     if store.damage().repaired.files == 0 {
@@ -237,21 +237,6 @@ fn a_flip_anywhere_is_found_and_costs_only_the_unreadable_groups() {
             let lost = assert_repairs(dir.path(), &before, &case);
             assert!(at > size / 2 || lost.len() <= 3, "{case}: {lost:?}");
         }
-    }
-}
-
-#[test]
-fn a_missing_or_truncated_file_is_repaired() {
-    let original = filled();
-    let before = contents(original.path());
-    for place in 0..6 {
-        let dir = copy_of(original.path());
-        let file = &files(dir.path(), "sst")[place];
-        match place % 2 {
-            0 => fs::remove_file(file).unwrap(),
-            _ => fs::write(file, &fs::read(file).unwrap()[..500]).unwrap(),
-        }
-        assert_repairs(dir.path(), &before, &file.display().to_string());
     }
 }
 
@@ -355,16 +340,6 @@ fn a_file_that_is_intact_again_is_forgotten() {
     flip(&file, 9);
     assert_eq!(store.assess(&damaged[0]), Ok(None));
     assert!(store.damage().files.is_empty());
-}
-
-#[test]
-fn metadata_without_an_intact_copy_keeps_the_store_closed() {
-    let dir = filled();
-    files(dir.path(), "sst")
-        .iter()
-        .for_each(|file| flip(file, 20));
-    let refused = Store::open(options(dir.path())).err().unwrap();
-    assert!(refused.to_string().contains("is damaged"), "{refused}");
 }
 
 /// Each start fails on one file of the directory, and schedules its removal.

@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod due;
 mod erasure;
+mod faults;
 mod files;
 mod groups;
 mod model;

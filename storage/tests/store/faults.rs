@@ -1,0 +1,207 @@
+//! Tests of every file of a store under every fault: a start repairs it or changes nothing, and a scrub replaces it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use accord_storage::{OpenError, Options, Store};
+
+use crate::copy::copy_of;
+use crate::damage::{assert_repairs, contents, filled};
+use crate::support::{CLUSTER, NODE, block_on, open, options};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Fault {
+    Missing,
+    Truncated,
+    Flipped,
+    Foreign,
+}
+
+const FAULTS: [Fault; 4] = [
+    Fault::Missing,
+    Fault::Truncated,
+    Fault::Flipped,
+    Fault::Foreign,
+];
+
+/// Returns the contents of all files, by their paths below `dir`.
+fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
+    let folders = ["", "db", "journal"].map(|it| fs::read_dir(dir.join(it)).unwrap());
+    let paths = folders.into_iter().flatten().map(|it| it.unwrap().path());
+    let read = |path: PathBuf| {
+        let name = path.strip_prefix(dir).unwrap().to_str().unwrap().to_owned();
+        Some((name, fs::read(path).ok()?))
+    };
+    paths.filter_map(read).collect()
+}
+
+fn find(dir: &Path, prefix: &str) -> String {
+    let mut names = files(dir).into_keys();
+    names.rfind(|it| it.starts_with(prefix)).unwrap()
+}
+
+/// Opens the store, and makes writes that are only in the journal.
+fn with_journal(dir: &Path, writes: u8) -> Store {
+    let store = open(dir);
+    (0..writes).for_each(|it| store.set_fact("last", &[it]).unwrap());
+    store
+}
+
+/// Returns the files of another store. Its tables have the same names and sizes, and it has more writes.
+fn foreign_files() -> BTreeMap<String, Vec<u8>> {
+    let (dir, other) = (filled(), tempfile::tempdir().unwrap());
+    drop(with_journal(dir.path(), 100));
+    drop(Store::open(Options::new(other.path(), "other", 2)).unwrap());
+    let mut found = files(dir.path());
+    found.extend(files(other.path()).remove_entry("accord-store"));
+    found.insert("db/CURRENT".into(), b"MANIFEST-999999\n".to_vec());
+    found
+}
+
+fn damage(dir: &Path, name: &str, fault: Fault, foreign: &BTreeMap<String, Vec<u8>>) {
+    let path = dir.join(name);
+    let mut bytes = fs::read(&path).unwrap();
+    // A journal segment ends with zeros.
+    let at = (bytes.len() / 2).min(100);
+    match fault {
+        Fault::Missing => return fs::remove_file(path).unwrap(),
+        Fault::Truncated => bytes.truncate(at),
+        Fault::Flipped => bytes.iter_mut().skip(at).take(1).for_each(|it| *it ^= 1),
+        Fault::Foreign => {
+            let kind = name.split(|it: char| it.is_ascii_digit()).next().unwrap();
+            let similar = || foreign.iter().find(|it| it.0.starts_with(kind)).unwrap().1;
+            bytes.clone_from(foreign.get(name).unwrap_or_else(similar));
+        }
+    }
+    fs::write(path, bytes).unwrap();
+}
+
+/// Asserts that the store does not open, and that no file has changed.
+fn refusal(options: Options, case: &str) -> OpenError {
+    let (dir, before) = (options.dir.clone(), files(&options.dir));
+    let refused = Store::open(options).err();
+    let refused = refused.unwrap_or_else(|| panic!("{case}: it was opened"));
+    assert!(files(&dir) == before, "{case}: files have changed");
+    refused
+}
+
+fn assert_refused_naming(dir: &Path, name: &str, case: &str) {
+    let text = refusal(options(dir), case).to_string();
+    let name = name.trim_start_matches("db/");
+    assert!(text.contains(name), "{case}: {text}");
+    assert!(text.contains("accord rejoin"), "{case}: {text}");
+}
+
+#[test]
+fn a_start_repairs_a_file_or_names_it_and_changes_nothing() {
+    let (original, foreign) = (filled(), foreign_files());
+    drop(with_journal(original.path(), 3));
+    let before = contents(original.path());
+    for name in files(original.path()).keys() {
+        for fault in FAULTS {
+            let (copy, case) = (copy_of(original.path()), format!("{name} {fault:?}"));
+            let dir = copy.path();
+            damage(dir, name, fault, &foreign);
+            match (name.as_str(), fault) {
+                ("db/CURRENT", _) | ("acknowledged", Fault::Missing | Fault::Foreign) => {
+                    assert_refused_naming(dir, name, &case);
+                }
+                _ if name.starts_with("db/MANIFEST") => assert_refused_naming(dir, name, &case),
+                // Nothing records the names of the segments, and one without a record looks like a spare.
+                _ if name.starts_with("journal/") => assert_refused_naming(dir, "/journal", &case),
+                _ if name.ends_with(".sst") => drop(assert_repairs(dir, &before, &case)),
+                _ => {
+                    assert_eq!(open(dir).fact("last").unwrap(), Some(vec![2]), "{case}");
+                    assert!(contents(dir) == before, "{case}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_scrub_replaces_the_files_that_no_start_can_repair() {
+    let (original, foreign) = (filled(), foreign_files());
+    let before = contents(original.path());
+    let label = |dir: &Path| fs::read(dir.join("accord-store")).ok();
+    for prefix in [
+        "db/CURRENT",
+        "db/MANIFEST",
+        "journal/",
+        "acknowledged",
+        "accord-store",
+    ] {
+        for fault in FAULTS {
+            let (copy, case) = (copy_of(original.path()), format!("{prefix} {fault:?}"));
+            let dir = copy.path();
+            let store = with_journal(dir, 3);
+            if prefix != "journal/" {
+                // The next scrub has nothing to flush.
+                store.begin_scrub().unwrap();
+            }
+            damage(dir, &find(dir, prefix), fault, &foreign);
+            store.begin_scrub().unwrap();
+            store.set_fact("later", b"").unwrap();
+            block_on(store.close()).unwrap();
+            assert_eq!(label(dir), label(original.path()), "{case}");
+            let store = Store::open(options(dir)).unwrap_or_else(|it| panic!("{case}: {it}"));
+            assert_eq!(store.fact("last").unwrap(), Some(vec![2]), "{case}");
+            assert!(store.fact("later").unwrap().is_some(), "{case}");
+            drop(store);
+            assert!(contents(dir) == before, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_manifest_that_lacks_a_flush_is_refused() {
+    let dir = filled();
+    let (old, manifest) = (files(dir.path()), find(dir.path(), "db/MANIFEST"));
+    with_journal(dir.path(), 1).begin_scrub().unwrap();
+    for name in ["db/CURRENT", &manifest] {
+        fs::write(dir.path().join(name), &old[name]).unwrap();
+    }
+    assert_refused_naming(dir.path(), &manifest, "an older MANIFEST");
+    assert_refused_naming(dir.path(), "were acknowledged", "the mark notices it");
+}
+
+#[test]
+fn a_manifest_that_lacks_a_compaction_is_refused_unless_the_missing_file_was_known() {
+    let dir = filled();
+    let mut tables = files(dir.path());
+    tables.retain(|name, _| name.ends_with(".sst"));
+    let (input, _) = tables.iter().max_by_key(|it| it.1.len()).unwrap();
+    fs::rename(dir.path().join(input), dir.path().join("db/000900.sst")).unwrap();
+    let manifest = find(dir.path(), "db/MANIFEST");
+    assert_refused_naming(dir.path(), &manifest, "an unlisted output");
+    fs::write(dir.path().join("damage"), input.replace("db/", "file ")).unwrap();
+    open(dir.path());
+}
+
+#[test]
+fn metadata_without_an_intact_copy_is_refused() {
+    let dir = filled();
+    let mut tables = Vec::from_iter(files(dir.path()).into_keys());
+    tables.retain(|it| it.ends_with(".sst"));
+    for name in &tables {
+        damage(dir.path(), name, Fault::Flipped, &BTreeMap::new());
+    }
+    assert_refused_naming(dir.path(), ".sst is damaged", "all tables");
+}
+
+#[test]
+fn the_store_of_another_cluster_or_node_is_neither_changed_nor_repaired() {
+    let (unflushed, damaged) = (tempfile::tempdir().unwrap(), filled());
+    drop(open(unflushed.path()));
+    let first = files(damaged.path())
+        .into_keys()
+        .find(|it| it.ends_with(".sst"));
+    fs::remove_file(damaged.path().join(first.unwrap())).unwrap();
+    for dir in [unflushed.path(), damaged.path()] {
+        let refused = refusal(Options::new(dir, "other", NODE), "another cluster");
+        assert!(matches!(refused, OpenError::OtherCluster { .. }));
+        let refused = refusal(Options::new(dir, CLUSTER, 9), "another node");
+        assert!(matches!(refused, OpenError::OtherNode { .. }));
+    }
+}
