@@ -177,6 +177,11 @@ impl Engine {
         &self.last_segment_path
     }
 
+    /// Sets the identity with which the journal names its store. Call this before the first write.
+    pub fn set_identity(&self, identity: [u8; 16]) {
+        self.journal.set_identity(identity);
+    }
+
     /// Updates the mirror, flushes the replayed records so that the next start need not replay them, and enables
     /// write slowdowns. Call this only after verifying that no acknowledged write is missing.
     pub fn finish_recovery(&self) -> Result<(), String> {

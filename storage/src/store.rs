@@ -439,6 +439,7 @@ pub(crate) fn check_or_init_metadata(
     let fact = |key: &[u8]| engine.get_unchecked(Family::Facts, key);
     let end = engine.last_segment_path();
     let identity = check_metadata(engine.sequence(), end, &fact, found, options)?;
+    let identity = identity.inspect(|it| engine.set_identity(*it));
     identity.map_or_else(|| init_metadata(engine, options), Ok)
 }
 
@@ -553,6 +554,7 @@ fn init_metadata(engine: &Engine, options: &Options) -> Result<[u8; 16], OpenErr
     let mut identity = [0; 16];
     edge::fill_random(&mut identity)
         .map_err(|error| failed(format!("cannot generate random bytes: {error}")))?;
+    engine.set_identity(identity);
     let facts = [
         (keys::FORMAT_FACT, keys::FORMAT.to_be_bytes().to_vec()),
         (keys::CLUSTER_FACT, options.cluster.clone().into_bytes()),

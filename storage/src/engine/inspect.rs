@@ -152,6 +152,7 @@ impl<'a> Database<'a> {
             _ => Ok(unflushed.0.get(key).cloned()),
         };
         let identity = check_metadata(journal.last, &journal.end(), &fact, mark, options)?;
+        identity.map_or(Ok(()), |it| journal.check_owner(it))?;
         Ok(identity.is_none())
     }
 

@@ -109,6 +109,7 @@ pub(super) fn check(db: &DB, number: Option<u64>) -> Result<(), String> {
         rows.next();
     }
     rows.status().map_err(rocksdb::Error::into_string)?;
+    // The copy of `FACTS_END` is `MIRROR_JOURNAL`.
     match number {
         Some(number) if get(db, FACTS_END)?.is_none_or(|it| it != number.to_be_bytes()) => {
             Err("the copy is outdated".into())

@@ -14,6 +14,7 @@
 //! - The `durable` field of a record names a record that was fsynced before this one was written.
 
 mod blocks;
+mod owner;
 pub mod record;
 mod replay;
 
@@ -21,7 +22,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_getfl, fcntl_setfl, statx};
 
@@ -49,6 +50,8 @@ pub struct Journal {
     dir: PathBuf,
     /// The segment size at which the journal rotates to the next segment.
     file_bytes: u64,
+    /// The store's identity. See [`owner`].
+    identity: OnceLock<[u8; 16]>,
     /// Locked while a record is written or fsynced.
     writer: Mutex<Writer>,
     /// Locked only briefly.
@@ -151,6 +154,7 @@ impl Journal {
         Ok(Self {
             dir: dir.to_path_buf(),
             file_bytes: (bytes_max / FILES_MIN).clamp(GROWTH_BYTES_MIN, FILE_BYTES_MAX),
+            identity: OnceLock::new(),
             writer: Mutex::new(Writer {
                 current: None,
                 last: found.last,
@@ -169,12 +173,20 @@ impl Journal {
         self.writer().last
     }
 
+    /// Names the store in every segment from the next one on.
+    pub fn set_identity(&self, identity: [u8; 16]) {
+        self.identity.get_or_init(|| identity);
+    }
+
     /// Appends a record. It is durable after the next [`sync`](Self::sync).
     pub fn append(&self, payload: &[u8]) -> io::Result<()> {
         let mut writer = self.writer();
         let is_full = |current: &ActiveSegment| current.end() >= self.file_bytes;
         if writer.current.as_ref().is_none_or(is_full) {
             self.rotate(&mut writer)?;
+            if let Some(identity) = self.identity.get() {
+                return writer.append(&owner::encode(payload, identity));
+            }
         }
         writer.append(payload)
     }

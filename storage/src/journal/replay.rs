@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::SegmentName;
-use super::record;
+use super::{owner, record};
 use crate::error::OpenError;
 
 /// The result of scanning one segment.
@@ -37,6 +37,8 @@ pub struct RecoveredJournal {
     pub files: Vec<(SegmentName, u64)>,
     /// The sequence number of the last record in either the journal or the SST files.
     pub last: u64,
+    /// The segments that name their store, each with that store's identity.
+    owners: Vec<(SegmentName, [u8; 16])>,
 }
 
 impl RecoveredJournal {
@@ -48,9 +50,12 @@ impl RecoveredJournal {
     pub fn scan(dir: &Path, persisted: u64) -> Result<RecoveredJournal, OpenError> {
         let io = |path: PathBuf| move |source| OpenError::Io { path, source };
         let files = list(dir).map_err(io(dir.to_path_buf()))?;
+        let mut owners = Vec::new();
         let looked = files.into_iter().map(|file| {
             let path = file.path(dir);
             let bytes = fs::read(&path).map_err(io(path))?;
+            let first = record::decode(file.key, &bytes);
+            owners.extend(first.and_then(|it| Some((file, owner::decode(it.payload)?))));
             Ok(span(file, &bytes))
         });
         let mut spans: Vec<SegmentScan> = looked.collect::<Result<_, OpenError>>()?;
@@ -65,7 +70,19 @@ impl RecoveredJournal {
             dir: dir.to_path_buf(),
             files: ends.collect(),
             last,
+            owners,
         })
+    }
+
+    /// Checks that no segment belongs to another store than `identity`.
+    pub fn check_owner(&self, identity: [u8; 16]) -> Result<(), OpenError> {
+        match self.owners.iter().find(|(_, it)| *it != identity) {
+            None => Ok(()),
+            Some((file, _)) => Err(OpenError::Damaged {
+                file: file.path(&self.dir),
+                detail: "it belongs to another store than the database".into(),
+            }),
+        }
     }
 
     /// Returns the path of the segment with the last record, or of the journal if there are no records.

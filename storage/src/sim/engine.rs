@@ -86,6 +86,8 @@ impl Engine {
         &self.dir
     }
 
+    pub fn set_identity(&self, _: [u8; 16]) {}
+
     pub fn finish_recovery(&self) -> Result<(), String> {
         Ok(())
     }

@@ -180,6 +180,20 @@ fn a_manifest_that_lacks_a_compaction_is_refused_unless_the_missing_file_was_kno
 }
 
 #[test]
+fn the_journal_of_another_store_is_refused_although_its_numbers_fit() {
+    let [own, other] = [1, 2].map(|writes| {
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path()).begin_scrub().unwrap();
+        drop(with_journal(dir.path(), writes));
+        dir
+    });
+    let segment = find(other.path(), "journal/");
+    fs::remove_file(own.path().join(find(own.path(), "journal/"))).unwrap();
+    fs::copy(other.path().join(&segment), own.path().join(&segment)).unwrap();
+    assert_refused_naming(own.path(), &segment, "a longer journal");
+}
+
+#[test]
 fn metadata_without_an_intact_copy_is_refused() {
     let dir = filled();
     let mut tables = Vec::from_iter(files(dir.path()).into_keys());
