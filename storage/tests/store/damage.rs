@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use accord_storage::{DueChange, Entry, Error, GroupId, Order, Row, Store, Table, Vote, Write};
@@ -21,7 +22,7 @@ const VOTE: Vote = Vote {
 
 /// Everything that a group can read.
 #[derive(Debug, PartialEq)]
-struct Content {
+pub struct Content {
     vote: Option<Vote>,
     entries: Vec<Entry>,
     rows: Vec<Row>,
@@ -40,7 +41,7 @@ fn noise(group: u64, number: u64, length: usize) -> Vec<u8> {
 }
 
 /// Writes two files per column family. The newer ones overwrite and delete data in the older ones, and destroy a group.
-fn filled() -> tempfile::TempDir {
+pub fn filled() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let (table, key) = (Table::State, |number: u64| {
@@ -105,7 +106,7 @@ fn content(store: &Store, number: u64) -> Result<Content, Error> {
     })
 }
 
-fn contents(dir: &Path) -> BTreeMap<u64, Content> {
+pub fn contents(dir: &Path) -> BTreeMap<u64, Content> {
     let copy = copy_of(dir);
     let store = open(copy.path());
     (1..=GROUPS)
@@ -151,6 +152,14 @@ fn scrub(store: &Store) -> Vec<String> {
     store.damage().files
 }
 
+fn wait_until(store: &Store, holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !holds() {
+        assert!(Instant::now() < deadline);
+        store.rest(Duration::from_millis(50)).unwrap();
+    }
+}
+
 fn repaired(store: Store, dir: &Path) -> Store {
     store.schedule_repair(&store.damage().files, &[]).unwrap();
     block_on(store.close()).unwrap();
@@ -158,7 +167,7 @@ fn repaired(store: Store, dir: &Path) -> Store {
 }
 
 /// Repairs the store, and checks that each group is unchanged or set aside. Returns the latter.
-fn assert_repairs(dir: &Path, before: &BTreeMap<u64, Content>, case: &str) -> Vec<GroupId> {
+pub fn assert_repairs(dir: &Path, before: &BTreeMap<u64, Content>, case: &str) -> Vec<GroupId> {
     let mut store = open(dir);
     // The node's metadata is repaired when the store opens.
     if store.damage().repaired.files == 0 {
@@ -228,21 +237,6 @@ fn a_flip_anywhere_is_found_and_costs_only_the_unreadable_groups() {
             let lost = assert_repairs(dir.path(), &before, &case);
             assert!(at > size / 2 || lost.len() <= 3, "{case}: {lost:?}");
         }
-    }
-}
-
-#[test]
-fn a_missing_or_truncated_file_is_repaired() {
-    let original = filled();
-    let before = contents(original.path());
-    for place in 0..6 {
-        let dir = copy_of(original.path());
-        let file = &files(dir.path(), "sst")[place];
-        match place % 2 {
-            0 => fs::remove_file(file).unwrap(),
-            _ => fs::write(file, &fs::read(file).unwrap()[..500]).unwrap(),
-        }
-        assert_repairs(dir.path(), &before, &file.display().to_string());
     }
 }
 
@@ -317,11 +311,7 @@ fn a_background_compaction_reports_a_damaged_file() {
         store.sync().unwrap();
         store.begin_scrub().unwrap();
     }
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while store.damage().blocking.is_empty() {
-        assert!(Instant::now() < deadline);
-        store.rest(Duration::from_millis(50)).unwrap();
-    }
+    wait_until(&store, || !store.damage().blocking.is_empty());
     store.sync().unwrap();
 }
 
@@ -352,12 +342,32 @@ fn a_file_that_is_intact_again_is_forgotten() {
     assert!(store.damage().files.is_empty());
 }
 
+/// Each start fails on one file of the directory, and schedules its removal.
 #[test]
-fn metadata_without_an_intact_copy_keeps_the_store_closed() {
-    let dir = filled();
-    files(dir.path(), "sst")
-        .iter()
-        .for_each(|file| flip(file, 20));
-    let refused = Store::open(options(dir.path())).err().unwrap();
-    assert!(refused.to_string().contains("is damaged"), "{refused}");
+fn a_killed_node_with_peers_restarts_until_its_directory_is_set_aside() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let directory = store.group(GroupId(0)).unwrap();
+    for term in 1..=3 {
+        wait(|done| directory.save_vote(Vote { term, ..VOTE }, done)).unwrap();
+        store.begin_scrub().unwrap();
+    }
+    let synced = store.synced_sequence();
+    store.set_has_peers(true);
+    wait_until(&store, || store.synced_sequence() > synced);
+    let killed = copy_of(dir.path());
+    for file in files(killed.path(), "sst") {
+        let bytes = fs::read(&file).unwrap();
+        if let Some(at) = bytes.windows(8).rposition(|it| it == b"namerows") {
+            flip(&file, at);
+        }
+    }
+    let start = || {
+        let mut options = options(killed.path());
+        options.restart = Some(|| ());
+        options.on_fatal = Arc::new(|_| ());
+        let store = Store::open(options).unwrap();
+        content(&store, 0).map(|_| store.groups_set_aside()).ok()
+    };
+    assert_eq!((0..4).find_map(|_| start()), Some(vec![GroupId(0)]));
 }
