@@ -128,7 +128,7 @@ fn a_directory_that_is_damaged_on_every_node_stays_in_use_until_one_copy_is_inta
                 .to_string()
                 .contains("the directory is damaged")
         };
-        wait_for_view(&api, "the report", is_reported).await;
+        wait_for_view(&cluster, &api, "the report", is_reported).await;
         assert_intact(&cluster, &filled).await;
         for node in cluster.ids() {
             let api = cluster.api(node);
