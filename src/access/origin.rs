@@ -56,8 +56,8 @@ pub fn admits_host(hosts: &Hosts, uri: &Uri, headers: &HeaderMap, node: &Node) -
     match uri.path() {
         // Load balancers send arbitrary hosts in health checks.
         "/livez" | "/readyz" => true,
-        // Prometheus finds its targets by IP address, which DNS rebinding cannot produce.
-        "/metrics" => named.all(|host| is_allowed(host) || is_ip_address(host)),
+        // Prometheus and a pod's hook use IP addresses, which DNS rebinding cannot produce.
+        "/metrics" | "/stoppable" => named.all(|host| is_allowed(host) || is_ip_address(host)),
         _ => named.all(is_allowed),
     }
 }

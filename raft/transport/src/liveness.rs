@@ -182,6 +182,15 @@ impl View {
         self.sightings.iter().any(|sighting| sighting.node == node)
     }
 
+    /// Returns whether `from` reports reaching `to`.
+    pub fn reaches(&self, from: NodeId, to: NodeId) -> bool {
+        let report = self.sightings.iter().find(|sighting| sighting.node == from);
+        match report.and_then(|it| it.sees.as_ref()) {
+            Some(sees) => sees.contains(&to),
+            None => from == self.node && self.sees(to),
+        }
+    }
+
     /// Counts the nodes, including this one, that report reaching `node`. Its own report is ignored.
     pub fn seen_by(&self, node: NodeId) -> usize {
         let others = self

@@ -105,6 +105,8 @@ fn the_shipped_file_rejects_foreign_origins_and_hosts() {
             ("other.test", "/", 403),
             ("other.test", "/api/web", 403),
             ("other.test", "/metrics", 403),
+            ("other.test", "/stoppable", 403),
+            ("192.0.2.1:8081", "/stoppable?node=99", 404),
             ("other.test", "/readyz", 200),
             ("192.0.2.1:8081", "/livez", 200),
             ("192.0.2.1:8081", "/metrics", 200),

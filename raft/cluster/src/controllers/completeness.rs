@@ -43,7 +43,12 @@ pub(crate) enum Gap {
     Restarting,
     DiskFull,
     Recovering,
+    /// Damage has stopped the replica, and another one has all its entries.
     Halted,
+    /// Damage has stopped the replica, and it may have entries that no other has.
+    HaltedAhead,
+    /// The node has no link to the other complete replicas.
+    Unlinked,
     Behind,
 }
 
@@ -61,34 +66,35 @@ pub(crate) struct Surveyed {
 /// Returns a channel's voters according to the local directory, or `None` if it has no such channel. Blocks.
 ///
 /// # Errors
-/// Fails if the directory cannot be read for another reason than known damage, whose repair depends on this function.
+/// `Damaged` if damage to the directory hides the voters.
 pub(crate) fn voters(ctx: &Context, id: GroupId) -> Result<Option<Vec<NodeId>>, ReadError> {
     match moves::placed_channel(&ctx.directory_rows(), id.0) {
         Ok(found) => Ok(found.map(|(_, placement)| placement.voters)),
-        Err(_) if ctx.store.is_damaged(DIRECTORY) => {
-            Ok(Some(ctx.nodes()).filter(|nodes| nodes.len() <= ctx.replication()))
-        }
-        Err(error) => Err(storage_error(error)),
+        Err(error) if !ctx.store.is_damaged(DIRECTORY) => Err(storage_error(error)),
+        Err(_) if ctx.nodes().len() <= ctx.replication() => Ok(Some(ctx.nodes())),
+        Err(_) => Err(ReadError::Damaged),
     }
 }
 
-/// Returns those of the channels `ids` that have `node` as a voter.
+/// Returns those of the channels `ids` that have `node` as a voter, and whether damage has hidden the voters of any.
 ///
 /// # Errors
-/// See [`voters`]. Also fails if the node is stopping.
+/// Fails if the directory cannot be read for another reason, or the node is stopping.
 pub(crate) async fn placed_on(
     ctx: &Arc<Context>,
     node: NodeId,
     ids: Vec<GroupId>,
-) -> Result<Vec<Placed>, ReadError> {
+) -> Result<(Vec<Placed>, bool), ReadError> {
     let ctx = Arc::clone(ctx);
     let scan = move || {
-        let mut placed = Vec::new();
+        let (mut placed, mut has_hidden) = (Vec::new(), false);
         for id in ids {
-            let voters = voters(&ctx, id)?.filter(|it| it.contains(&node));
-            placed.extend(voters.map(|it| (id, it)));
+            match voters(&ctx, id) {
+                Err(ReadError::Damaged) => has_hidden = true,
+                voters => placed.extend(voters?.filter(|it| it.contains(&node)).map(|it| (id, it))),
+            }
         }
-        Ok(placed)
+        Ok((placed, has_hidden))
     };
     let scanned = accord_runtime::blocking(scan).await;
     scanned.unwrap_or(Err(ReadError::Stopping))
@@ -110,7 +116,8 @@ pub(crate) async fn survey(
     for pause_ms in PAUSES_MS {
         let mut asked = BTreeMap::<NodeId, Vec<usize>>::new();
         for (place, group) in surveyed.iter().enumerate() {
-            for node in group.with(Gap::Behind) {
+            let halted = group.with(Gap::HaltedAhead).filter(|_| pause_ms == 0);
+            for node in group.with(Gap::Behind).chain(halted) {
                 asked.entry(node).or_default().push(place);
             }
         }
@@ -127,14 +134,17 @@ pub(crate) async fn survey(
             let mut response = response.into_iter();
             reports.extend(places.into_iter().map(|it| (it, node, response.next())));
         }
-        for (place, _, report) in reports.iter().filter(|_| pause_ms == 0) {
-            let intact = report.filter(|it| !it.is_recovering);
-            let last = &mut surveyed[*place].last;
-            *last = intact.and_then(|it| it.position.last).max(*last);
+        for (place, node, report) in reports.iter().filter(|_| pause_ms == 0) {
+            let group = &mut surveyed[*place];
+            let is_running = group.replicas[node] == Some(Gap::Behind);
+            let intact = report.filter(|it| is_running && !it.is_recovering);
+            group.last = intact.and_then(|it| it.position.last).max(group.last);
         }
         for (place, node, report) in reports {
-            let group = &mut surveyed[place];
-            group.replicas.insert(node, gap_of(report, group.last));
+            let Surveyed { last, replicas, .. } = &mut surveyed[place];
+            replicas
+                .entry(node)
+                .and_modify(|gap| *gap = judge(*gap, report, *last));
         }
     }
     surveyed
@@ -152,7 +162,7 @@ fn known_gap(ctx: &Context, id: GroupId, node: NodeId) -> Option<Gap> {
     if !ctx.is_up(node) {
         Some(Gap::Down)
     } else if ctx.has_halted(id, node) {
-        Some(Gap::Halted)
+        Some(Gap::HaltedAhead)
     } else if id != DIRECTORY && disk_space::is_full(ctx, node) {
         Some(Gap::DiskFull)
     } else {
@@ -160,13 +170,18 @@ fn known_gap(ctx: &Context, id: GroupId, node: NodeId) -> Option<Gap> {
     }
 }
 
-fn gap_of(report: Option<PositionReport>, last: Option<LogId>) -> Option<Gap> {
+/// Returns the gap of a replica that was asked for its position, because it was `assumed` to have that one.
+fn judge(assumed: Option<Gap>, report: Option<PositionReport>, last: Option<LogId>) -> Option<Gap> {
     // Each replica writes the first entry by itself when it opens (docs/adr/0018).
     let needed = last.filter(|last| last.index > 0);
-    match report {
-        None => Some(Gap::Silent),
-        Some(report) if report.is_recovering => Some(Gap::Recovering),
-        Some(report) => (report.position.last < needed).then_some(Gap::Behind),
+    match (assumed, report) {
+        (Some(Gap::HaltedAhead), Some(it)) if !it.is_recovering && it.position.last <= last => {
+            Some(Gap::Halted)
+        }
+        (Some(Gap::HaltedAhead), _) => assumed,
+        (_, None) => Some(Gap::Silent),
+        (_, Some(it)) if it.is_recovering => Some(Gap::Recovering),
+        (_, Some(it)) => (it.position.last < needed).then_some(Gap::Behind),
     }
 }
 
@@ -195,13 +210,29 @@ mod tests {
         let gap = |own, is_recovering, last| {
             let mut report = PositionReport::default();
             (report.position.last, report.is_recovering) = (own, is_recovering);
-            gap_of(Some(report), last)
+            judge(Some(Gap::Behind), Some(report), last)
         };
         assert_eq!(gap(id(2, 9), false, id(2, 8)), None);
         assert_eq!(gap(None, false, id(0, 0)), None);
         assert_eq!(gap(None, false, id(1, 1)), Some(Gap::Behind));
         assert_eq!(gap(id(1, 9), false, id(2, 8)), Some(Gap::Behind));
         assert_eq!(gap(id(2, 8), true, id(2, 8)), Some(Gap::Recovering));
-        assert_eq!(gap_of(None, None), Some(Gap::Silent));
+        assert_eq!(judge(Some(Gap::Behind), None, None), Some(Gap::Silent));
+    }
+
+    #[test]
+    fn a_halted_replica_may_have_the_only_copy_of_an_entry() {
+        let mut report = PositionReport::default();
+        report.position.last = Some(LogId { term: 2, index: 9 });
+        let gap = |report, index| {
+            judge(
+                Some(Gap::HaltedAhead),
+                report,
+                Some(LogId { term: 2, index }),
+            )
+        };
+        assert_eq!(gap(Some(report), 9), Some(Gap::Halted));
+        assert_eq!(gap(Some(report), 8), Some(Gap::HaltedAhead));
+        assert_eq!(gap(None, 9), Some(Gap::HaltedAhead));
     }
 }

@@ -79,7 +79,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
     // The open groups.
     runner.spawn(leadership::TransferLeadership::new(groups.clone(), clock_stays_wrong));
     runner.spawn(hibernation::sweep::Sweeper::new(hibernation.clone()));
-    runner.spawn(hibernation::comparison::CompareReplicas(hibernation.clone()));
+    runner.spawn(hibernation::comparison::CompareReplicas::new(hibernation.clone()));
     runner.spawn(fast_path::ReturnToFastPath::new(groups.clone(), witness.clone()));
 
     // The content of channels.

@@ -177,7 +177,7 @@ impl Groups {
         }
         let caught_up = tokio::time::timeout(DIRECTORY_WAIT, directory.is_caught_up());
         caught_up.await.unwrap_or(Err(ReadError::NoLeader))?;
-        group.load_record();
+        group.load_checked()?;
         match group.has_record() {
             true => Ok(()),
             false => Err(ReadError::NotFound),

@@ -100,7 +100,8 @@ impl Hibernation {
         peers: &[NodeId],
     ) -> Result<Vec<Surveyed>, ReadError> {
         let (ctx, own) = (&self.ctx, self.ctx.node());
-        let mut placed = completeness::placed_on(ctx, own, page.map(GroupId).collect()).await?;
+        let (mut placed, _) =
+            completeness::placed_on(ctx, own, page.map(GroupId).collect()).await?;
         for (_, voters) in &mut placed {
             voters.retain(|node| *node == own || peers.contains(node));
         }
@@ -128,18 +129,35 @@ impl Hibernation {
     }
 }
 
-pub(crate) struct CompareReplicas(pub(crate) Arc<Hibernation>);
+pub(crate) struct CompareReplicas {
+    hibernation: Arc<Hibernation>,
+    /// The peer whose page was the last. Peers take turns, so that one that fails delays no other.
+    last: NodeId,
+}
+
+impl CompareReplicas {
+    pub(crate) fn new(hibernation: Arc<Hibernation>) -> Self {
+        CompareReplicas {
+            hibernation,
+            last: 0,
+        }
+    }
+}
 
 impl Controller for CompareReplicas {
     const NAME: &'static str = "compare-replicas";
 
     async fn step(&mut self) -> Result<Next, ReadError> {
-        let (hibernation, ctx) = (&self.0, &self.0.ctx);
+        let (hibernation, ctx) = (&self.hibernation, &self.hibernation.ctx);
         let mut due = Vec::from_iter(hibernation.due());
-        // A peer that has connected later overtakes none, so that they soon share each page.
-        let Some(first) = due.iter().map(|(next, ..)| *next).min() else {
+        let in_turn = due
+            .iter()
+            .min_by_key(|(_, node, _)| (*node <= self.last, *node));
+        let Some(&(first, node, _)) = in_turn else {
             return Ok(Next::Event);
         };
+        self.last = node;
+        // Peers at the same page share its local reads.
         due.retain(|(next, ..)| *next == first);
         // Only a current directory lists all groups.
         if !hibernation.recovery.is_complete()
@@ -174,6 +192,6 @@ impl Controller for CompareReplicas {
     }
 
     async fn event(&mut self) {
-        self.0.comparisons.begun.notified().await;
+        self.hibernation.comparisons.begun.notified().await;
     }
 }

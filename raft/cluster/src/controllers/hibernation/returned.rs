@@ -140,7 +140,7 @@ impl Hibernation {
         node: NodeId,
         groups: Vec<GroupId>,
     ) -> Result<Vec<GroupId>, ReadError> {
-        let mut placed = completeness::placed_on(&self.ctx, node, groups).await?;
+        let (mut placed, _) = completeness::placed_on(&self.ctx, node, groups).await?;
         placed.retain(|(_, voters)| voters.contains(&self.ctx.node()));
         Ok(placed.into_iter().map(|(id, _)| id).collect())
     }

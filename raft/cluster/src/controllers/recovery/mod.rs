@@ -187,8 +187,7 @@ impl Rejoin {
             return self.groups.release(id, || Ok(true)).await;
         }
         let group = &self.groups.get(id);
-        group.load_record();
-        group.reload_placement();
+        group.load_checked()?;
         let holders = group.holders().unwrap_or_default();
         let source = self.source_of(group).await?;
         if source.is_some_and(|source| !holders.contains(&source)) {

@@ -16,6 +16,7 @@ use accord_machine::directory;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
+use accord_transport::Transport;
 
 use crate::api::ReadError;
 use crate::api::storage_error;
@@ -68,14 +69,16 @@ impl Safety {
     }
 
     /// Finds out what the groups of `node` keep without it. The replicas that damage has stopped on the nodes `excused`
-    /// count as complete.
+    /// count as complete. The counting ends once `is_enough`.
     ///
     /// # Errors
-    /// Fails if this node's directory is not current, although it has a majority.
+    /// Fails if this node's directory is not current, although it has a majority. `Damaged` if damage to it hides
+    /// channels, and no other serving group lacks a majority.
     pub(crate) async fn without(
         &self,
         node: NodeId,
         excused: &[NodeId],
+        is_enough: fn(&Redundancy) -> bool,
     ) -> Result<Redundancy, ReadError> {
         let (ctx, directory) = (&self.ctx, self.groups.directory());
         let voters = directory.open_replica().map(|it| it.consensus.voters());
@@ -86,18 +89,25 @@ impl Safety {
         if found == Redundancy::default() {
             directory.is_caught_up().await?;
         }
-        let ids = match self.doubtful(node) {
-            Some(doubtful) => doubtful,
-            None => {
-                let end = directory::next_group(&ctx.directory_rows()).map_err(storage_error)?;
-                (1..end).map(GroupId).collect()
-            }
+        let end = directory::next_group(&ctx.directory_rows());
+        let (ids, mut has_hidden) = match (self.doubtful(node), end) {
+            (Some(doubtful), _) => (doubtful, false),
+            (None, Ok(end)) => ((1..end).map(GroupId).collect(), false),
+            (None, Err(_)) if ctx.store.is_damaged(DIRECTORY) => (Vec::new(), true),
+            (None, Err(error)) => return Err(storage_error(error)),
         };
         for page in ids.chunks(PAGE) {
-            let placed = completeness::placed_on(ctx, node, page.to_vec()).await?;
+            if is_enough(&found) {
+                break;
+            }
+            let (placed, is_partial) = completeness::placed_on(ctx, node, page.to_vec()).await?;
             self.count(&mut found, node, excused, placed).await;
+            has_hidden |= is_partial;
         }
-        Ok(found)
+        match has_hidden && found.serving == 0 {
+            true => Err(ReadError::Damaged),
+            false => Ok(found),
+        }
     }
 
     async fn count(
@@ -108,15 +118,32 @@ impl Safety {
         placed: Vec<Placed>,
     ) {
         let surveyed = completeness::survey(&self.ctx, &self.recovery, placed).await;
-        let restarting = lock(&self.restarting).clone();
+        let (restarting, are_linked) = (lock(&self.restarting).clone(), self.links_now());
         for mut group in surveyed {
+            // A node that cannot read its directory calls its replicas recovering, although they vote.
+            let is_own_intact = !self.recovery.may_have_lost_state(group.id);
             for (voter, gap) in &mut group.replicas {
-                if matches!(gap, Some(Gap::Halted | Gap::Recovering)) && excused.contains(voter) {
-                    *gap = None;
-                }
-                *gap = gap.or(restarting.contains(voter).then_some(Gap::Restarting));
+                let is_excused = match gap {
+                    Some(Gap::Recovering) if *voter == self.ctx.node() => is_own_intact,
+                    Some(Gap::Recovering | Gap::Halted | Gap::HaltedAhead) => {
+                        excused.contains(voter)
+                    }
+                    _ => false,
+                };
+                let restarts = restarting.contains(voter).then_some(Gap::Restarting);
+                *gap = gap.filter(|_| !is_excused).or(restarts);
             }
+            redundancy::mark_unlinked(node, &mut group.replicas, &are_linked);
             found.add(node, &group.replicas);
+        }
+    }
+
+    /// Returns a test of whether two nodes reach each other, according to their last pings.
+    fn links_now(&self) -> impl Fn(NodeId, NodeId) -> bool + use<> {
+        let view = self.ctx.transport().map(Transport::alive);
+        move |one, other| {
+            let view = view.as_ref();
+            view.is_some_and(|view| view.reaches(one, other) && view.reaches(other, one))
         }
     }
 
@@ -132,10 +159,13 @@ impl Safety {
             return None;
         }
         let mut doubtful: BTreeSet<GroupId> = self.groups.all().iter().map(|it| it.id).collect();
+        let (nodes, are_linked) = (ctx.nodes(), self.links_now());
         for peer in ctx.peers() {
+            let is_linked = |it: &NodeId| *it == peer.node() || are_linked(*it, peer.node());
             // The peer's own list of absences is unknown here.
             let report = ctx.vitals.of(peer.node()).unwrap_or_default();
             if !peer.is_available()
+                || !nodes.iter().all(is_linked)
                 || lock(&self.restarting).contains(&peer.node())
                 || report.links.iter().any(|it| it.groups_behind > 0)
             {

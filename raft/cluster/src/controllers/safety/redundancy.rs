@@ -21,8 +21,8 @@ pub struct Redundancy {
     pub(crate) serving: u64,
     /// The groups of one or two voters.
     pub small: u64,
-    /// The groups of any size that would have no complete replica.
-    pub(crate) without_copy: u64,
+    /// The groups of any size that could not be restored without the node's disk.
+    pub(crate) needing_disk: u64,
     /// One reason for each other node that is incomplete in a group without a majority.
     obstacles: BTreeMap<NodeId, Gap>,
 }
@@ -36,7 +36,8 @@ impl Redundancy {
             Gap::Restarting => format!("node {node} is restarting for a repair"),
             Gap::DiskFull => format!("the disk of node {node} is full"),
             Gap::Recovering => format!("node {node} is still fetching replicas"),
-            Gap::Halted => format!("damage has stopped replicas on node {node}"),
+            Gap::Halted | Gap::HaltedAhead => format!("damage has stopped replicas on node {node}"),
+            Gap::Unlinked => format!("node {node} does not reach another node"),
             Gap::Behind => format!("node {node} is catching up"),
         };
         Vec::from_iter(self.obstacles.iter().map(describe)).join(", and ")
@@ -49,22 +50,51 @@ impl Redundancy {
         }
         let others = || replicas.iter().filter(|(voter, _)| **voter != node);
         let complete = others().filter(|(_, gap)| gap.is_none()).count();
-        self.without_copy += u64::from(complete == 0);
-        let majority = quorum(replicas.len());
-        if replicas.len() < VOTERS_MIN {
+        let (majority, is_small) = (quorum(replicas.len()), replicas.len() < VOTERS_MIN);
+        // The repair of a halted replica waits for the rejoin, so the rejoin must not wait for that repair.
+        let halted = others()
+            .filter(|(_, gap)| **gap == Some(Gap::Halted))
+            .count();
+        self.needing_disk +=
+            u64::from(complete == 0 || (!is_small && complete + halted < majority));
+        if is_small {
             self.small += 1;
         } else if complete < majority {
             // A node that is silent may only be slow.
             let can_serve = |gap: &&Option<Gap>| {
                 matches!(
                     gap,
-                    None | Some(Gap::Behind | Gap::Silent | Gap::Restarting)
+                    None | Some(Gap::Behind | Gap::Silent | Gap::Restarting | Gap::Unlinked)
                 )
             };
             self.without_majority += 1;
             self.serving += u64::from(replicas.values().filter(can_serve).count() >= majority);
             (self.obstacles).extend(others().filter_map(|(voter, gap)| Some((*voter, (*gap)?))));
         }
+    }
+}
+
+/// Marks the complete replicas on other nodes than `node` that cannot follow the best connected of them.
+pub(super) fn mark_unlinked(
+    node: NodeId,
+    replicas: &mut BTreeMap<NodeId, Option<Gap>>,
+    are_linked: impl Fn(NodeId, NodeId) -> bool,
+) {
+    let complete = replicas
+        .iter()
+        .filter(|(voter, gap)| **voter != node && gap.is_none());
+    let complete = Vec::from_iter(complete.map(|(voter, _)| *voter));
+    let unlinked = |leader: &NodeId| {
+        let voters = complete.iter().copied();
+        Vec::from_iter(voters.filter(|voter| voter != leader && !are_linked(*voter, *leader)))
+    };
+    for voter in complete
+        .iter()
+        .map(unlinked)
+        .min_by_key(Vec::len)
+        .unwrap_or_default()
+    {
+        replicas.insert(voter, Some(Gap::Unlinked));
     }
 }
 
@@ -84,15 +114,17 @@ mod tests {
 
     #[test]
     fn a_group_needs_a_majority_of_complete_replicas_among_the_others() {
-        // The counts are those without a majority, serving, small, and without a copy.
+        // The counts are those without a majority, serving, small, and needing the disk.
         for (gaps, expected) in [
             (&[OK, OK, OK][..], [0, 0, 0, 0]),
             (&[Some(Gap::Halted), OK, OK], [0, 0, 0, 0]),
-            (&[OK, OK, DOWN], [1, 1, 0, 0]),
+            (&[OK, OK, DOWN], [1, 1, 0, 1]),
             (&[OK, Some(Gap::Behind), DOWN], [1, 1, 0, 1]),
             (&[OK, Some(Gap::Recovering), DOWN], [1, 0, 0, 1]),
-            (&[Some(Gap::Halted), OK, DOWN], [1, 0, 0, 0]),
-            (&[OK, OK, OK, DOWN], [1, 1, 0, 0]),
+            (&[Some(Gap::Halted), OK, DOWN], [1, 0, 0, 1]),
+            (&[DOWN, OK, Some(Gap::Halted)], [1, 0, 0, 0]),
+            (&[DOWN, OK, Some(Gap::HaltedAhead)], [1, 0, 0, 1]),
+            (&[OK, OK, OK, DOWN], [1, 1, 0, 1]),
             (&[OK, OK, OK, OK, DOWN], [0, 0, 0, 0]),
             (&[OK, OK], [0, 0, 1, 0]),
             (&[OK, DOWN], [0, 0, 1, 1]),
@@ -100,7 +132,7 @@ mod tests {
             (&[], [0, 0, 0, 0]),
         ] {
             let it = without_first(gaps);
-            let counts = [it.without_majority, it.serving, it.small, it.without_copy];
+            let counts = [it.without_majority, it.serving, it.small, it.needing_disk];
             assert_eq!(counts, expected, "{gaps:?}");
         }
     }
@@ -110,6 +142,20 @@ mod tests {
         let found = without_first(&[DOWN, DOWN, Some(Gap::Behind)]);
         assert_eq!(found.reason(), "node 2 is down, and node 3 is catching up");
         let bytes = accord_transport::codec::encode(&found);
-        assert_eq!(bytes, [1, 0, 0, 1, 2, 2, 0, 3, 6]);
+        assert_eq!(bytes, [1, 0, 0, 1, 2, 2, 0, 3, 8]);
+    }
+
+    #[test]
+    fn the_remaining_replicas_need_a_leader_that_reaches_a_majority() {
+        for (voters, cut, expected) in [(3, (1, 2), 0), (3, (2, 3), 1), (5, (2, 3), 0)] {
+            let mut replicas = (1..=voters).map(|voter| (voter, OK)).collect();
+            mark_unlinked(1, &mut replicas, |a, b| (a.min(b), a.max(b)) != cut);
+            let mut found = Redundancy::default();
+            found.add(1, &replicas);
+            assert_eq!(
+                (found.without_majority, found.serving),
+                (expected, expected)
+            );
+        }
     }
 }

@@ -35,7 +35,7 @@ pub enum Undecided {
     Running,
     #[error("the nodes are still comparing their replicas")]
     Comparing,
-    #[error("the node has no current copy of the directory")]
+    #[error("the node has no current and intact copy of the directory")]
     NoDirectory,
     #[error("the node does not respond")]
     Silent,
@@ -90,7 +90,7 @@ impl Safety {
             return false;
         }
         let outcome = timeout(HANDSHAKE_WAIT_MAX, self.join_run(node)).await;
-        matches!(outcome, Ok(Ok(found)) if found.without_majority + found.without_copy == 0)
+        matches!(outcome, Ok(Ok(found)) if found.needing_disk == 0)
     }
 
     async fn join_run(self: &Arc<Self>, node: NodeId) -> Outcome {
@@ -127,7 +127,7 @@ impl Safety {
                     biased;
                     // Another run has replaced this one, and no request waits for it.
                     () = end.closed() => {}
-                    found = safety.without(node, &[]) => {
+                    found = safety.without(node, &[], |_| false) => {
                         let outcome = found.map_err(|_| Undecided::NoDirectory);
                         end.send_replace(Some((outcome, Instant::now() + began.elapsed())));
                     }
@@ -136,8 +136,9 @@ impl Safety {
             safety.ctx.until_stopping(run).await;
         };
         accord_runtime::spawn(check);
-        let run = Run { links, ended };
-        runs.entry(node).insert_entry(run).get().ended.clone()
+        let joined = ended.clone();
+        runs.insert(node, Run { links, ended });
+        joined
     }
 
     fn links(&self) -> Option<u64> {

@@ -180,7 +180,7 @@ impl Scrub {
     fn partners(&self, page: Range<u64>) -> Result<BTreeMap<NodeId, Vec<GroupId>>, ReadError> {
         let (ctx, mut partners) = (&self.ctx, BTreeMap::<_, Vec<_>>::new());
         for id in page.map(GroupId) {
-            let mut voters = self.voters(id)?;
+            let mut voters = self.possible_voters(id)?;
             let is_held = voters.contains(&ctx.node());
             voters.retain(|node| is_held && *node != ctx.node() && ctx.is_available(*node));
             if let Some(next) = voters
@@ -191,6 +191,14 @@ impl Scrub {
             }
         }
         Ok(partners)
+    }
+
+    /// Like [`Scrub::voters`], but returns all nodes if damage to the directory hides the voters.
+    pub(super) fn possible_voters(&self, id: GroupId) -> Result<Vec<NodeId>, ReadError> {
+        match self.voters(id) {
+            Err(ReadError::Damaged) => Ok(self.ctx.nodes()),
+            voters => voters,
+        }
     }
 
     /// Returns a group's voters according to the local directory. A deleted channel has none.

@@ -24,6 +24,7 @@ use super::Scrub;
 use super::blocking;
 use super::digests::GROUPS_MAX;
 use super::wire::Phase;
+use super::wire::Report;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::controllers::disk_space::sockets;
@@ -43,8 +44,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The bounds of the interval at which the peers are asked again for an intact replica, which they must read for that.
 const RECHECK_MIN: Duration = Duration::from_secs(2);
 const RECHECK_MAX: Duration = Duration::from_secs(600);
-/// The interval at which a change of the roster or the feature level is noticed.
-const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Pauses {
     scrub: Arc<Scrub>,
@@ -158,16 +157,22 @@ impl Pauses {
         let since = self.blocked.as_ref().map_or_else(Instant::now, |it| it.0);
         let mut excused = ctx.nodes();
         excused.retain(|node| since.elapsed() > STANDOFF_MAX && scrub.is_standoff(*node, damage));
-        let found = scrub.safety.without(ctx.node(), &excused).await?;
-        if found.serving == 0 {
-            return Ok(true);
-        }
-        let (reason, groups) = (found.reason(), found.serving);
+        let checked = (scrub.safety).without(ctx.node(), &excused, |it| it.serving > 0);
+        let reason = match checked.await {
+            Ok(found) if found.serving == 0 => return Ok(true),
+            Ok(found) => found.reason(),
+            // Any peer may share a channel that the directory hides.
+            Err(ReadError::Damaged) => {
+                let mut peers = ctx.peers().into_iter().map(|peer| peer.node());
+                match peers.find(|node| !excused.contains(node) && !scrub.is_whole(*node)) {
+                    None => return Ok(true),
+                    Some(node) => format!("node {node} is down or lacks replicas"),
+                }
+            }
+            Err(error) => return Err(error),
+        };
         if self.blocked.as_ref().is_none_or(|it| it.1 != reason) {
-            tracing::warn!(
-                groups,
-                "a repair waits, because groups need this node: {reason}"
-            );
+            tracing::warn!("a repair waits, because groups need this node: {reason}");
         }
         self.blocked = Some((since, reason));
         Ok(false)
@@ -221,11 +226,7 @@ impl Controller for Pauses {
         if damage.groups == 0 && damage.files.is_empty() {
             (self.since, self.blocked, self.postponed) = (None, None, None);
             lock(&scrub.state).kept.clear();
-            return Ok(Next::Beat(if has_level {
-                IDLE_INTERVAL
-            } else {
-                POLL_INTERVAL * 2
-            }));
+            return Ok(Next::Event);
         }
         let waited = self.since.get_or_insert_with(Instant::now).elapsed();
         let recheck_after = waited.clamp(RECHECK_MIN, RECHECK_MAX);
@@ -316,17 +317,31 @@ impl Scrub {
     /// Whether this node and a peer each have replicas that count again only after a restart: halted ones, or those
     /// whose rows in the directory are unreadable.
     fn is_standoff(&self, node: NodeId, damage: &DamageReport) -> bool {
-        let (ctx, is_own) = (&self.ctx, node == self.ctx.node());
-        let is_rejoining = ctx.vitals.of(node).is_some_and(|it| it.unrecovered > 0);
-        let report = self.report_of(node).filter(|_| !is_own && !is_rejoining);
+        let report = self
+            .report_of_voter(node)
+            .filter(|_| node != self.ctx.node());
         report.is_some_and(|it| {
-            let is_stuck_here = !damage.halted.is_empty()
-                || (ctx.store.is_damaged(DIRECTORY) && it.halted.is_empty());
-            is_stuck_here
-                && ctx.is_available(node)
-                && it.groups_damaged > 0
-                && it.groups_set_aside == 0
+            let has_directory = !self.ctx.store.is_damaged(DIRECTORY);
+            let is_stuck = !damage.halted.is_empty() || (!has_directory && it.halted.is_empty());
+            is_stuck && it.groups_damaged > 0
         })
+    }
+
+    /// Whether all replicas of a node can vote.
+    fn is_whole(&self, node: NodeId) -> bool {
+        let report = self.report_of_voter(node);
+        report.is_some_and(|it| it.halted.is_empty())
+    }
+
+    /// Returns the report of a node that is available, and fetches no replica.
+    fn report_of_voter(&self, node: NodeId) -> Option<Report> {
+        let is_rejoining = self
+            .ctx
+            .vitals
+            .of(node)
+            .is_some_and(|it| it.unrecovered > 0);
+        let report = self.report_of(node).filter(|it| it.groups_set_aside == 0);
+        report.filter(|_| self.ctx.is_available(node) && !is_rejoining)
     }
 
     async fn could_start_again(self: &Arc<Self>) -> Result<bool, ReadError> {
@@ -341,7 +356,9 @@ impl Scrub {
     ) -> Result<BTreeSet<GroupId>, ReadError> {
         let scrub = Arc::clone(self);
         let located = blocking(move || {
-            let located = groups.into_iter().map(|id| Ok((id, scrub.voters(id)?)));
+            let located = groups
+                .into_iter()
+                .map(|id| Ok((id, scrub.possible_voters(id)?)));
             located.collect::<Result<BTreeMap<GroupId, Vec<NodeId>>, ReadError>>()
         });
         let mut located = located.await?;

@@ -70,8 +70,7 @@ impl Controller for Refill {
 impl Scrub {
     async fn refill(&self, group: &GroupHandle) -> Result<(), ReadError> {
         let (id, node) = (group.id, self.ctx.node());
-        group.load_record();
-        group.reload_placement();
+        group.load_checked()?;
         let is_held = group.placement().is_some_and(|it| it.is_held_by(node));
         if self.groups.is_deleted(id)? || self.ctx.store.is_destroyed(id).map_err(storage_error)? {
             return self.finish(id, false).await;

@@ -42,7 +42,9 @@ use tokio::sync::Notify;
 
 use crate::api::Channel;
 use crate::api::GroupStatus;
+use crate::api::ReadError;
 use crate::api::WriteError;
+use crate::api::storage_error;
 use crate::context::Context;
 use crate::fair::Share;
 use crate::groups::disk_space;
@@ -184,6 +186,17 @@ impl Group {
         {
             self.set_record(&record);
         }
+    }
+
+    /// Loads the record and the current placement, for a caller that must not take a failed read for a deletion.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn load_checked(&self) -> Result<(), ReadError> {
+        moves::placed_channel(&self.ctx.directory_rows(), self.id.0).map_err(storage_error)?;
+        self.load_record();
+        self.reload_placement();
+        Ok(())
     }
 
     /// Whether the replica may have lost votes and acknowledgements. If so, it must not vote, campaign or
