@@ -85,7 +85,9 @@ fn groups_of_two_replicas_are_reported_and_block_nothing() {
         })
         .await;
         let api = cluster.api(1);
-        api.new_channel().await.unwrap();
+        let channel = api.new_channel().await.unwrap();
+        // This node's directory then has the channel.
+        api.post(&channel, "ann", "hello").await.unwrap();
         cluster.kill(2).unwrap();
         let found: Value = api.get("/stoppable").await.unwrap().json().unwrap();
         assert_eq!(
