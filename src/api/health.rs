@@ -49,7 +49,14 @@ pub async fn stoppable(
     State(app): State<Arc<App>>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let node = Query::parse(query.as_deref())?.number("node", 1..=u64::MAX)?;
+    let query = Query::parse(query.as_deref())?;
+    // With a mistyped name, the caller would take this node's answer for another's.
+    if (query.pairs()).any(|(name, _)| !["node", "token"].contains(&name)) {
+        return Err(Problem::bad_request(
+            "The only query parameter is \"node\".",
+        ));
+    }
+    let node = query.number("node", 1..=u64::MAX)?;
     let node = node.unwrap_or_else(|| app.node.id());
     match app.node.redundancy_without(node).await {
         None => Err(Problem::new(

@@ -20,6 +20,7 @@ fn operators_and_repairs_wait_for_a_node_that_is_away() {
         let printed = stdout(finish(&mut accord(&cluster, &WAIT_FOR_2), "").await);
         assert_eq!(printed, "Node 2 can stop.\n");
         assert_problem(&api.get("/stoppable?node=9").await.unwrap(), 404);
+        assert_problem(&api.get("/stoppable?id=2").await.unwrap(), 400);
         let unnamed = finish(&mut accord(&cluster, &WAIT_FOR_2[..2]), "").await;
         assert_ends(&unnamed, 2, "--node");
 
