@@ -258,7 +258,8 @@ fn repairs_beside_a_damaged_leader(mut raft: RaftOptions) {
         let filled = fill(&cluster, 1).await.remove(0);
         let channel = &filled.channel;
         let (leader, follower, intact) = (3, 1, 2);
-        flip_while_stopped(&cluster, leader, &filled.messages[20]).await;
+        // A leader's search for the end of a returning node's log can read its second half, which would halt it too soon.
+        flip_while_stopped(&cluster, leader, &filled.messages[9]).await;
         let allow_restart = prevent_restart(&cluster, leader);
         // Node 3 is the first candidate when another leader of the first channel dies.
         let damaged = cluster.api(leader);
