@@ -127,8 +127,12 @@ pub(super) fn drain(world: &mut World, ms_max: u64) -> Result<(), String> {
     common.features.stage.set(Stage::Drain);
     let missing = || {
         let mut pairs = KINDS.iter().flat_map(|kind| {
-            let channels = 0..common.channels.borrow().len();
-            channels.map(move |channel| (*kind, channel))
+            let channels = common.channels.borrow();
+            // Without the features, each channel has a server of its own, and clients may create one too many.
+            let is_followed =
+                |at: &usize| *kind == Kind::Cluster || channels[*at].server == channels[0].server;
+            let followed = Vec::from_iter((0..channels.len()).filter(is_followed));
+            followed.into_iter().map(move |channel| (*kind, channel))
         });
         pairs.find_map(|(kind, channel)| {
             let mirror = common.features.mirrors.of(kind).borrow();
