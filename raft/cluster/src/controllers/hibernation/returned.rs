@@ -59,7 +59,8 @@ impl Hibernation {
         self.start_catch_up(node);
     }
 
-    fn start_catch_up(self: &Arc<Self>, node: NodeId) {
+    /// Wakes the groups that have hibernated without the peer.
+    pub(crate) fn start_catch_up(self: &Arc<Self>, node: NodeId) {
         if let Some(again) = self.absences.begin(node) {
             let running = Arc::clone(self).run_catch_up(node, again);
             tokio::spawn(vital::task("absences", running));

@@ -107,6 +107,10 @@ impl Scrub {
         (self.safety).set_restarting(from, report.phase == Phase::Pausing);
         state.reports.insert(from, report);
         drop(state);
+        // A group may have hibernated after the peer's return, while its replica still counted as halted.
+        if changed.iter().any(|id| !self.ctx.has_halted(*id, from)) {
+            self.hibernation.start_catch_up(from);
+        }
         for id in changed {
             self.groups.halt_changed(id, from);
         }
