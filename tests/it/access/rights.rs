@@ -116,7 +116,11 @@ pub fn target(path: &str, channel: &ChannelRef) -> String {
     } else {
         ""
     };
-    format!("{filled}?after=9{words}")
+    match path {
+        // It refuses parameters that it does not know.
+        "/stoppable" => filled,
+        _ => format!("{filled}?after=9{words}"),
+    }
 }
 
 #[test]
