@@ -25,12 +25,13 @@ pub enum Target {
 
 impl Target {
     fn matches(self, path: &Path) -> bool {
-        let name = shown(path);
         match self {
             Self::Wal => path
                 .parent()
                 .is_some_and(|folder| folder.ends_with(JOURNAL)),
-            Self::Manifest => name.starts_with("MANIFEST-"),
+            // A kill during a flush can leave a second MANIFEST, which no start reads.
+            Self::Manifest => std::fs::read_to_string(path.with_file_name("CURRENT"))
+                .is_ok_and(|current| current.trim_end() == shown(path)),
         }
     }
 
@@ -170,8 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn without_such_a_file_another_kind_is_damaged() {
-        let data = store(&[("db/MANIFEST-000005", 100), ("journal/0000000004.log", 0)]);
+    fn without_a_log_the_current_manifest_is_damaged() {
+        let data = store(&[
+            ("db/MANIFEST-000005", 100),
+            ("db/MANIFEST-000006", 100),
+            ("journal/0000000004.log", 0),
+        ]);
+        std::fs::write(data.path().join("db/CURRENT"), "MANIFEST-000005\n").unwrap();
         let said = flip(data.path(), Target::Wal, &mut Rng::new(3)).unwrap();
         assert!(said.contains("MANIFEST-000005"), "{said}");
         let empty = store(&[]);

@@ -154,6 +154,32 @@ fn a_scrub_replaces_the_files_that_no_start_can_repair() {
     }
 }
 
+/// RocksDB takes a record whose length has grown for an interrupted write, and ignores the rest of the file.
+#[test]
+fn a_manifest_with_a_flipped_length_is_refused_or_loses_nothing() {
+    let original = filled();
+    drop(with_journal(original.path(), 3));
+    let (before, name) = (
+        contents(original.path()),
+        find(original.path(), "db/MANIFEST"),
+    );
+    let (intact, mut record) = (fs::read(original.path().join(&name)).unwrap(), 0);
+    // A record begins with its checksum, length and type.
+    while let Some(&[_, _, _, _, low, high, _]) = intact.get(record..record + 7) {
+        let (copy, mut bytes) = (copy_of(original.path()), intact.clone());
+        let (dir, case) = (copy.path(), format!("the record at {record}"));
+        bytes[record + 5] ^= 0x10;
+        fs::write(dir.join(&name), bytes).unwrap();
+        match Store::open(options(copy_of(dir).path())).map(|it| it.fact("last").unwrap()) {
+            Ok(last) => {
+                assert!(last == Some(vec![2]) && contents(dir) == before, "{case}")
+            }
+            Err(_) => assert_refused_naming(dir, &name, &case),
+        }
+        record += 7 + usize::from(u16::from_le_bytes([low, high]));
+    }
+}
+
 #[test]
 fn a_manifest_that_lacks_a_flush_is_refused() {
     let dir = filled();
