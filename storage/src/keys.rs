@@ -11,6 +11,7 @@
 //! | `default` | `fact/` name                                | a fact: metadata set by the node |
 //! | `default` | `loss/` group u64, `repaired`                | a group that is set aside, and totals: see [`crate::damage`] |
 //! | `default` | `marked/` group u64                         | empty: see [`crate::marked`] |
+//! | `default` | `patched/` family u8, file u64, first key   | the end of a range that is overwritten in all files up to that one |
 //! | `default` | `review/` group u64, task u128              | log entries to examine: see [`crate::erasure`] |
 //! | `default` | `stale/` group u64, task u128               | a key range to compact    |
 //! | `default` | `journal`                                   | sequence number u64 of the last journal record in the database |
@@ -20,6 +21,7 @@
 //! | `rows`    | group u64, 16, state generation u32, bytes  | any other row of `Table::State` |
 //! | `rows`    | group u64, 17, index generation u32, bytes  | a row of `Table::Index`   |
 
+use crate::step::Family;
 use crate::types::{GroupId, Table};
 
 /// The disk format version of a new store. Version 2 added the acknowledged mark, version 3 the journal, and
@@ -51,14 +53,16 @@ pub const UNUSED: &[u8] = b"unused";
 pub const REPAIRED: &[u8] = b"repaired";
 const LOSS_PREFIX: &[u8] = b"loss/";
 const MARKED_PREFIX: &[u8] = b"marked/";
+const PATCHED_PREFIX: &[u8] = b"patched/";
 const FACT_PREFIX: &[u8] = b"fact/";
 const DUE_PREFIX: &[u8; 4] = b"due/";
 
 /// The length of the group id prefix in the `log` and `rows` column families.
 pub const GROUP_BYTES: usize = 8;
-const ENTRY_BYTES: usize = GROUP_BYTES + 4 + 8;
+pub const ENTRY_PREFIX_BYTES: usize = GROUP_BYTES + 4;
+const ENTRY_BYTES: usize = ENTRY_PREFIX_BYTES + 8;
 const DUE_BYTES: usize = 4 + 8 + 8;
-const ROW_PREFIX_BYTES: usize = GROUP_BYTES + 1 + 4;
+pub const ROW_PREFIX_BYTES: usize = GROUP_BYTES + 1 + 4;
 
 const HARD_STATE: u8 = 1;
 const STATE: u8 = 16;
@@ -119,6 +123,15 @@ pub fn loss(group: GroupId) -> Vec<u8> {
 
 pub fn marked(group: GroupId) -> Vec<u8> {
     [MARKED_PREFIX, &group.0.to_be_bytes()].concat()
+}
+
+pub fn patched(family: Family, file: u64, from: &[u8]) -> Vec<u8> {
+    [PATCHED_PREFIX, &[family as u8], &file.to_be_bytes(), from].concat()
+}
+
+/// Returns the half-open range of all keys built by [`patched`].
+pub fn patched_range() -> (Vec<u8>, Vec<u8>) {
+    (PATCHED_PREFIX.to_vec(), successor(PATCHED_PREFIX))
 }
 
 pub fn fact(name: &str) -> Vec<u8> {
@@ -228,6 +241,8 @@ mod tests {
     fn the_format_is_what_is_on_disks_today() {
         let with = |rest: &[u8]| [&GROUP_HEX[..], rest].concat();
         assert_eq!(fact("peer/2"), b"fact/peer/2");
+        let patch = patched(Family::Rows, 7, b"k");
+        assert_eq!(patch, b"patched/\x02\0\0\0\0\0\0\0\x07k");
         let due_then = [&b"due/\0\0\0\0\0\0\x01\x02"[..], &GROUP_HEX].concat();
         assert_eq!(due(0x0102, GROUP).to_vec(), due_then);
         assert_eq!(

@@ -83,7 +83,7 @@ mod watchdog;
 mod writer;
 
 pub use accord_runtime::EXIT_CODE_FATAL;
-pub use damage::{DamageReport, Loss, Repaired};
+pub use damage::{DamageReport, Excerpt, Hole, Loss, Repaired, Wanted};
 pub use data_dir::{SetAsideOutcome, check_data_dir, find_set_aside, set_aside};
 pub use data_dir::{check_unlocked, list_set_aside};
 pub use due::{DUE_KEY, DueChange};

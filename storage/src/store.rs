@@ -80,6 +80,7 @@ impl Store {
         damage::opening::load(&engine, &database, &alarm)?;
         engine
             .finish_recovery()
+            .and_then(|()| damage::patch::forget_unneeded(&engine, alarm.damage()))
             .map_err(|detail| OpenError::Engine {
                 dir: dir.clone(),
                 detail,

@@ -1,5 +1,6 @@
 //! Damaged table files: reads and backups use another replica, and the node repairs itself.
 
+mod patches;
 mod safety;
 
 use std::os::unix::fs::FileExt;

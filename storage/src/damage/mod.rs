@@ -10,8 +10,10 @@
 //! - A failed read of the node's metadata does not return, nor does one of group 0 before [`Store::finish_start`].
 //! - No data of a group that is set aside is deleted before [`Store::finish_repair`].
 
+mod excerpt;
 pub(crate) mod ledger;
 pub(crate) mod opening;
+pub(crate) mod patch;
 mod scrub;
 mod set_aside;
 
@@ -29,7 +31,9 @@ use crate::group::Group;
 use crate::keys;
 use crate::store::Store;
 use crate::types::GroupId;
+pub use excerpt::{Excerpt, Wanted};
 pub(crate) use ledger::{Ledger, NAME as LEDGER};
+pub use patch::Hole;
 pub use scrub::Verdict;
 pub(crate) use scrub::check_background_errors;
 pub use set_aside::{Loss, Repaired};

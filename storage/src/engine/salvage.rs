@@ -16,12 +16,11 @@ use super::table::{Part, Table, Unreadable};
 use super::verify::{TableFile, is_foreign};
 use super::{Batch, Engine, Family, Mode, block};
 use super::{family_handle, manifest, open_read_only, write_to_memtables};
-use crate::keys;
+use crate::damage::Hole;
+use crate::keys::{self, ROW_PREFIX_BYTES};
 use crate::options::Options;
 use crate::types::GroupId;
 
-/// The length of a key's group, table and generation. One range covers a file's keys with the same prefix.
-const PREFIX_BYTES: usize = keys::GROUP_BYTES + 1 + 4;
 /// Two ranges are rewritten as one if at most this much lies between them, because range deletions slow down reads.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 /// The size of one atomic write.
@@ -51,35 +50,45 @@ impl Engine {
         file: &TableFile,
         options: &Options,
     ) -> Result<BTreeSet<GroupId>, String> {
-        let survey = self.survey(file);
-        let mut unreadable = BTreeSet::new();
         if file.family == Family::Facts {
-            return Ok(unreadable);
+            return Ok(BTreeSet::new());
         }
-        // The caches of this instance may hide the damage. The files of the second one must outlive it.
-        let paused = self.db.disable_file_deletions();
-        paused.map_err(rocksdb::Error::into_string)?;
-        let mode = Mode::Salvage {
-            uses_filters: !survey.has_damaged_filter,
-        };
-        let ranges = self.ranges(file.family, survey);
-        let probed = open_read_only(self.db.path(), options, mode).map(|db| {
-            for (group, keys) in ranges.iter().flat_map(|it| by_group(file.family, it)) {
-                if read(&db, file.family, keys, |_, _| Ok(())) == Ok(false) {
-                    unreadable.insert(group);
-                }
+        let survey = self.survey(file);
+        let uses_filters = !survey.has_damaged_filter;
+        let ranges = self.ranges(file, survey)?;
+        let unreadable = self.probe(file.family, &ranges, uses_filters, options)?;
+        Ok(unreadable.into_iter().map(|(group, _)| group).collect())
+    }
+
+    /// Returns the ranges that a salvage of the files could not read, cut at the edges of the damaged blocks.
+    pub fn holes(&self, files: &[TableFile], options: &Options) -> Result<Vec<Hole>, String> {
+        let mut holes = Vec::new();
+        for family in [Family::Log, Family::Rows] {
+            let files = files.iter().filter(|it| it.family == family);
+            let Some(file) = files.clone().map(|it| it.number).max() else {
+                continue;
+            };
+            let (mut ranges, mut damaged, mut uses_filters) = (Vec::new(), Vec::new(), true);
+            for file in files {
+                let survey = self.survey(file);
+                uses_filters &= !survey.has_damaged_filter;
+                damaged.extend_from_slice(&survey.damaged);
+                ranges.extend(self.ranges(file, survey)?);
             }
-        });
-        let resumed = self.db.enable_file_deletions();
-        probed.and(resumed.map_err(rocksdb::Error::into_string))?;
-        Ok(unreadable)
+            let ranges = join(ranges, |_, _| false);
+            let intact = subtract(&ranges, damaged);
+            let pieces = [subtract(&ranges, intact.clone()), intact].concat();
+            let found = self.probe(family, &pieces, uses_filters, options)?;
+            holes.extend((found.into_iter()).map(|(_, keys)| Hole { family, keys, file }));
+        }
+        Ok(holes)
     }
 
     /// Makes the readable groups independent of `files`, and returns the others.
     pub fn salvage_groups(&self, files: &[TableFile]) -> Result<BTreeSet<GroupId>, String> {
         let mut unreadable = BTreeSet::new();
         for file in files {
-            for keys in self.ranges(file.family, self.survey(file)) {
+            for keys in self.ranges(file, self.survey(file))? {
                 self.rewrite(file.family, &keys, &mut unreadable)?;
             }
         }
@@ -124,18 +133,45 @@ impl Engine {
     }
 
     /// Returns the ranges to rewrite. Damage in another file can make a group in them unreadable too.
-    fn ranges(&self, family: Family, survey: Survey) -> Vec<Keys> {
-        let mut ranges = [survey.intact, survey.damaged].concat();
-        ranges.sort_by(|a, b| a.start.cmp(&b.start));
-        ranges.dedup_by(|next, kept| {
-            let joins = next.start <= kept.end
-                || self.file_bytes(family, &kept.end, &next.start) <= GAP_BYTES_MAX;
-            if joins && next.end > kept.end {
-                kept.end.clone_from(&next.end);
-            }
-            joins
+    fn ranges(&self, file: &TableFile, survey: Survey) -> Result<Vec<Keys>, String> {
+        let ranges = join([survey.intact, survey.damaged].concat(), |from, to| {
+            self.file_bytes(file.family, from, to) <= GAP_BYTES_MAX
         });
-        ranges
+        Ok(subtract(&ranges, self.patched(file)?))
+    }
+
+    /// Returns the ranges that patches have overwritten since the file was created.
+    fn patched(&self, file: &TableFile) -> Result<Vec<Keys>, String> {
+        let [from, to] = [file.number, u64::MAX].map(|it| keys::patched(file.family, it, &[]));
+        let (prefix_bytes, mut ranges) = (from.len(), Vec::new());
+        let mut records = self.iterate(Family::Facts, from, to);
+        records.seek_to_first();
+        while let Some((key, end)) = records.item_unchecked()? {
+            ranges.extend((key.get(prefix_bytes..)).map(|start| start.to_vec()..end.to_vec()));
+            records.step(true);
+        }
+        Ok(ranges)
+    }
+
+    /// Returns each group's parts of `ranges` that cannot be read from the disk.
+    fn probe(
+        &self,
+        family: Family,
+        ranges: &[Keys],
+        uses_filters: bool,
+        options: &Options,
+    ) -> Result<Vec<(GroupId, Keys)>, String> {
+        // The caches of this instance may hide the damage. The files of the second one must outlive it.
+        let paused = self.db.disable_file_deletions();
+        paused.map_err(rocksdb::Error::into_string)?;
+        let mode = Mode::Salvage { uses_filters };
+        let probed = open_read_only(self.db.path(), options, mode).map(|db| {
+            let parts = ranges.iter().flat_map(|it| by_group(family, it));
+            let fails = |keys: &Keys| read(&db, family, keys.clone(), |_, _| Ok(())) == Ok(false);
+            parts.filter(|(_, keys)| fails(keys)).collect()
+        });
+        let resumed = self.db.enable_file_deletions();
+        resumed.map_err(rocksdb::Error::into_string).and(probed)
     }
 
     /// Writes the rows in `keys` again. Leaves the rest of a group as it is from its first unreadable row on.
@@ -243,10 +279,39 @@ fn survey(path: &Path, file: &TableFile) -> io::Result<Survey> {
     Ok(survey)
 }
 
-/// Adds the next key in order to `ranges`.
+/// Sorts the ranges, and joins those that touch, or whose gap `is_small`.
+fn join(mut ranges: Vec<Keys>, is_small: impl Fn(&[u8], &[u8]) -> bool) -> Vec<Keys> {
+    ranges.sort_by(|a, b| a.start.cmp(&b.start));
+    ranges.dedup_by(|next, kept| {
+        let joins = next.start <= kept.end || is_small(&kept.end, &next.start);
+        if joins && next.end > kept.end {
+            kept.end.clone_from(&next.end);
+        }
+        joins
+    });
+    ranges
+}
+
+/// Returns the parts of `ranges` that are outside `removed`.
+fn subtract(ranges: &[Keys], removed: Vec<Keys>) -> Vec<Keys> {
+    let (removed, mut left) = (join(removed, |_, _| false), Vec::new());
+    for Range { start, end } in ranges {
+        let mut from = start;
+        let later = &removed[removed.partition_point(|it| it.end <= *start)..];
+        for gap in later.iter().take_while(|it| it.start < *end) {
+            left.push(from.clone()..gap.start.clone());
+            from = &gap.end;
+        }
+        left.push(from.clone()..end.clone());
+    }
+    left.retain(|it| !it.is_empty());
+    left
+}
+
+/// Adds the next key in order to `ranges`. One range covers the keys of a group, table and generation.
 fn extend(ranges: &mut Vec<Keys>, key: &[u8]) {
     match ranges.last_mut() {
-        Some(last) if last.start.get(..PREFIX_BYTES) == key.get(..PREFIX_BYTES) => {
+        Some(last) if last.start.get(..ROW_PREFIX_BYTES) == key.get(..ROW_PREFIX_BYTES) => {
             last.end = keys::after(key)
         }
         _ => ranges.push(key.to_vec()..keys::after(key)),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::alarm::Alarm;
-use crate::damage::{Ledger, Verdict};
+use crate::damage::{Hole, Ledger, Verdict};
 use crate::error::{Error, OpenError};
 use crate::mark::MarkState;
 use crate::options::Options;
@@ -352,6 +352,10 @@ impl Engine {
         _: &Options,
     ) -> Result<BTreeSet<GroupId>, String> {
         Ok(BTreeSet::new())
+    }
+
+    pub fn holes(&self, _: &[TableFile], _: &Options) -> Result<Vec<Hole>, String> {
+        Ok(Vec::new())
     }
 
     pub fn restore_from_mirror(&self) -> Result<(), String> {

@@ -5,8 +5,9 @@ use std::ops::{Bound, Range};
 use bytes::Bytes;
 
 use super::{Inner, Snapshot};
-use crate::engine::Family;
+use crate::engine::{Family, Rows};
 use crate::error::Error;
+use crate::layout::Layout;
 use crate::read::{self, Row};
 use crate::types::{Entry, Order, Table};
 use crate::{inline_rows, keys, records};
@@ -116,6 +117,17 @@ impl Snapshot {
             rows.step(order == Order::Ascending);
         }
         found
+    }
+
+    pub(crate) fn layout(&self) -> &Layout {
+        &self.inner.layout
+    }
+
+    /// Returns an iterator over a range of database keys.
+    pub(crate) fn iterate(&self, family: Family, keys: Range<Vec<u8>>) -> Rows<'_> {
+        let held = &self.inner.held;
+        let (core, view) = (held.borrow_owner(), held.borrow_dependent());
+        core.engine.iterate_at(view, family, keys.start, keys.end)
     }
 }
 

@@ -29,7 +29,7 @@ pub struct Content {
 }
 
 /// Returns bytes that do not compress, so that each can be found in a file.
-fn noise(group: u64, number: u64, length: usize) -> Vec<u8> {
+pub fn noise(group: u64, number: u64, length: usize) -> Vec<u8> {
     let mut state = (group << 32 | number).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let next = move || {
         state ^= state << 13;
@@ -132,7 +132,7 @@ fn flip(file: &Path, at: usize) {
 }
 
 /// Flips a bit of `bytes` in the file that holds them.
-fn flip_in(dir: &Path, bytes: &[u8]) {
+pub fn flip_in(dir: &Path, bytes: &[u8]) {
     let find = |file: PathBuf| {
         let at = fs::read(&file)
             .unwrap()
@@ -144,7 +144,7 @@ fn flip_in(dir: &Path, bytes: &[u8]) {
     flip(&file, at);
 }
 
-fn scrub(store: &Store) -> Vec<String> {
+pub fn scrub(store: &Store) -> Vec<String> {
     let mut next = 0;
     while let Some((number, _)) = store.scrub_file(next, u64::MAX, &mut || Ok(())).unwrap() {
         next = number + 1;
@@ -160,7 +160,7 @@ fn wait_until(store: &Store, holds: impl Fn() -> bool) {
     }
 }
 
-fn repaired(store: Store, dir: &Path) -> Store {
+pub fn repaired(store: Store, dir: &Path) -> Store {
     store.schedule_repair(&store.damage().files, &[]).unwrap();
     block_on(store.close()).unwrap();
     open(dir)

@@ -11,5 +11,6 @@ mod files;
 mod groups;
 mod model;
 mod opening;
+mod patches;
 mod snapshots;
 mod support;

@@ -99,7 +99,7 @@ fn groups_of_two_replicas_are_reported_and_block_nothing() {
 }
 
 #[test]
-fn a_directory_that_is_damaged_on_every_node_stays_in_use_until_one_copy_is_intact() {
+fn a_directory_that_is_damaged_on_every_node_stays_in_use_until_each_row_has_a_copy() {
     run(300, async {
         let cluster = own_cluster(3).await;
         let api = cluster.api(1);
@@ -110,13 +110,12 @@ fn a_directory_that_is_damaged_on_every_node_stays_in_use_until_one_copy_is_inta
             futures_util::future::try_join_all(created).await.unwrap();
         }
         let filled = fill(&cluster, 1).await.remove(0);
-        let flip = |node: u64| {
-            let name = &names[usize::try_from(node).unwrap() * 100 + 100];
-            flip_text(cluster.data_dir(node), &name.as_bytes()[30..60]);
+        let flip = |node: u64, name: usize| {
+            flip_text(cluster.data_dir(node), &names[name].as_bytes()[30..60]);
         };
         for node in cluster.ids() {
             cluster.stop(node, SOON).await.unwrap();
-            flip(node);
+            flip(node, 200);
         }
         for node in cluster.ids() {
             cluster.start_node(node).unwrap();
@@ -140,7 +139,9 @@ fn a_directory_that_is_damaged_on_every_node_stays_in_use_until_one_copy_is_inta
         }
 
         cluster.stop(1, SOON).await.unwrap();
-        flip(1);
+        // Its damage moves to another block.
+        flip(1, 200);
+        flip(1, 450);
         cluster.start_node(1).unwrap();
         wait_healthy(&cluster, &api).await;
         for api in cluster.apis(&cluster.ids()) {

@@ -109,6 +109,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .inline(usage::exchange::ReportUsage, usage::exchange::serve)
         .inline(scrub::wire::ReportScrub, scrub::Scrub::serve_report)
         .task(scrub::digests::ReadDigests, scrub::Scrub::serve_digests)
+        .task(scrub::patch::ReadExcerpt, scrub::Scrub::serve_excerpt)
         .task(offers::AwaitOffer, serve::status::offer)
         .inline(work::TakeJob, work::serve_take)
         .task(agenda::cancel::CancelJobs, agenda::cancel::serve)

@@ -3,6 +3,7 @@
 //! ```text
 //! pass:    verify the files ─▶ compare each replica's hash with the next replica's
 //! pause:   a file is damaged ─▶ other replicas are complete and intact ─▶ take a turn ─▶ restart, which removes it
+//! patch:   no other replica is intact ─▶ copy the unreadable keys from those that are damaged elsewhere ─▶ pause
 //! refill:  fetch the replicas that the restart has set aside
 //! ```
 //!
@@ -15,6 +16,7 @@ pub(crate) mod digests;
 pub(crate) mod exchange;
 mod pace;
 pub(crate) mod pass;
+pub(crate) mod patch;
 pub(crate) mod pause;
 mod problems;
 pub(crate) mod refill;

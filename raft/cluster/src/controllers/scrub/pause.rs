@@ -256,6 +256,10 @@ impl Controller for Pauses {
         }
         let affected = self.assessed.values().flatten().chain(&damage.malformed);
         let kept = scrub.without_copy(affected.copied().collect()).await?;
+        if !kept.is_empty() && scrub.patch(&kept).await {
+            self.reassess_at = Some(Instant::now());
+            return Ok(Next::after(Self::PAUSE));
+        }
         // A peer that has begun its own restart meanwhile may have an intact replica, but could not answer.
         let has_link_changed = self.alive_changes.borrow().has_changed();
         if !kept.is_empty() && (has_link_changed || self.is_peer_restarting()) {

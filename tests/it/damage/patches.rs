@@ -1,0 +1,42 @@
+//! Replicas that are all damaged, in different places, repair each other.
+
+use super::{assert_intact, fill, flip, scrub_and_wait, total, wait_healthy};
+use crate::erasure::{request_erasure, wait_erased};
+use crate::rejoin::said;
+use crate::support::{SOON, own_cluster, run};
+use crate::writer::{Writer, assert_kept, read_whole};
+
+#[test]
+fn a_busy_channel_without_an_intact_copy_is_repaired() {
+    run(240, async {
+        let cluster = own_cluster(3).await;
+        let (mut filled, api) = (fill(&cluster, 1).await.remove(0), cluster.api(1));
+        // An entry beside the damage is blanked.
+        let deleted = format!("{}/5", filled.channel.messages());
+        let response = api.send("DELETE", &deleted, &[], "").await.unwrap();
+        assert!(response.status < 300, "{}", response.text());
+        request_erasure(&api).await;
+        wait_erased(&api, 3).await;
+        filled.messages = read_whole(&api, &filled.channel).await;
+        for (node, message) in [(1, 3), (2, 12), (3, 20)] {
+            // No cache may hide the damage.
+            cluster.stop(node, SOON).await.unwrap();
+            flip(cluster.data_dir(node), &filled.messages[message]);
+        }
+        for node in cluster.ids() {
+            cluster.start_node(node).unwrap();
+        }
+        cluster.wait_all_ready().await.unwrap();
+        let writer = Writer::start(cluster.apis(&cluster.ids()), &filled.channel, "bob");
+        let output = scrub_and_wait(&cluster).await;
+        assert!(output.status.success(), "{}", said(&output));
+        writer.wait_more(5, SOON).await;
+        let acked = writer.finish().await;
+        let view = wait_healthy(&cluster, &api).await;
+        assert_eq!(total(&view, "files_repaired"), 3);
+        let mut logs = cluster.ids().into_iter().map(|node| cluster.log(node));
+        assert!(logs.any(|log| log.contains("damaged data was patched")));
+        assert_intact(&cluster, &filled).await;
+        assert_kept(&read_whole(&api, &filled.channel).await, &acked);
+    });
+}
