@@ -135,7 +135,7 @@ impl Controller for FetchRoster {
 
     async fn step(&mut self) -> Result<Next, ReadError> {
         let (groups, peers) = (&self.0, self.0.ctx.peers());
-        if !groups.directory().is_recovering() {
+        if !groups.directory().replica_status().lacks_state() {
             return Ok(Next::Never);
         }
         let is_whole = peers.iter().all(Peer::is_up);

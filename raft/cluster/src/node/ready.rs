@@ -87,7 +87,11 @@ impl Node {
         if self.empty_disk().is_some() {
             return Err(NotReady::Emptied(self.id()));
         }
-        if ctx.store.is_halted(accord_machine::DIRECTORY) {
+        if services
+            .recovery
+            .status_on_disk(accord_machine::DIRECTORY)
+            .has_halted()
+        {
             return Err(NotReady::Damaged);
         }
         if services.recovery.is_set_aside(accord_machine::DIRECTORY) {

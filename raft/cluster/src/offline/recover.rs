@@ -188,7 +188,7 @@ fn follow_placement(
 
 fn take_inventory(store: &Store, options: &RecoverOptions) -> Result<Inventory, RecoverError> {
     let recovery = Recovery::load(store).map_err(unreadable)?;
-    if recovery.may_have_lost_state(DIRECTORY) {
+    if recovery.status_on_disk(DIRECTORY).lacks_state() {
         return Err(RecoverError::Incomplete("the directory".into()));
     }
     let rows = GroupRows::new(store.group(DIRECTORY).map_err(unreadable)?);

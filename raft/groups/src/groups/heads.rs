@@ -27,6 +27,7 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::groups::sources;
+use crate::groups::stored;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
 
@@ -176,12 +177,10 @@ pub async fn serve_activity(
 
 /// Returns the head of the local replica, which is empty if this node has none or cannot read it.
 pub fn local(groups: &Groups, id: GroupId) -> Result<Activity, ReadError> {
-    let row = groups.ctx.store.state_row(id, &channel::head_key());
-    if row.is_err() && groups.ctx.store.is_damaged(id) {
-        return Ok(Activity::default());
-    }
-    let head = channel::decode_head(row.map_err(storage_error)?.as_deref());
-    let head = head.map_err(storage_error)?;
+    let head = match stored::least_head(&groups.ctx.store, id) {
+        Err(_) if groups.ctx.store.is_damaged(id) => return Ok(Activity::default()),
+        head => head?,
+    };
     // A message is acknowledged before its rows can be read.
     let announced = groups.registry.look(id, |group| group.open_replica());
     let announced = announced.flatten().map_or(0, |replica| replica.tap.head());

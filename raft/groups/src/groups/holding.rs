@@ -52,7 +52,10 @@ pub(super) fn allow_elections_once_admitted(group: &GroupHandle, replica: &Arc<R
         while progress.changed().await.is_ok()
             && let Some(replica) = replica.upgrade()
         {
-            if replica.is_admitted() && group.upgrade().is_some_and(|group| !group.is_recovering())
+            if replica.is_admitted()
+                && group
+                    .upgrade()
+                    .is_some_and(|group| !group.replica_status().lacks_state())
             {
                 return replica.consensus.allow_elections();
             }

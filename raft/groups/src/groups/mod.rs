@@ -25,6 +25,7 @@ pub mod registry;
 pub mod search;
 pub mod serve;
 pub mod sources;
+pub mod stored;
 pub mod timers;
 pub mod unopened_head;
 pub mod user_data;
@@ -43,6 +44,7 @@ use accord_machine::directory::deletion;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_storage::GroupSet;
+use accord_storage::Snapshot;
 use futures_util::FutureExt;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
@@ -67,6 +69,7 @@ use crate::groups::group::sequence::Sequences;
 use crate::groups::history::ReadPools;
 use crate::groups::timers::Timers;
 use crate::health::recovery::Recovery;
+use crate::health::status::ReplicaStatus;
 use crate::witness::Witness;
 use openings::OpeningQueue;
 use position_rounds::PositionRounds;
@@ -215,9 +218,17 @@ impl Groups {
             && self.openings.is_overloaded(group.share())
     }
 
-    /// Whether the replica, open or closed, lost its state and has not recovered yet.
-    pub fn lacks_state(&self, id: GroupId) -> bool {
-        self.recovery.may_have_lost_state(id)
+    /// See [`Recovery::status_on_disk`].
+    pub fn status_on_disk(&self, id: GroupId) -> ReplicaStatus {
+        self.recovery.status_on_disk(id)
+    }
+
+    /// Returns a snapshot of a local replica, which may be closed, or `None` unless it is [whole](stored).
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn whole_replica(&self, id: GroupId) -> Result<Option<Snapshot>, ReadError> {
+        stored::whole(&self.ctx, &self.recovery, id)
     }
 
     /// Returns the usage of the pools that this crate owns, by name.
@@ -304,12 +315,8 @@ impl Host for Groups {
         self.elections.leader_refused(group);
     }
 
-    fn may_have_lost_state(&self, group: GroupId) -> bool {
-        self.recovery.may_affect(group)
-    }
-
-    fn is_set_aside(&self, group: GroupId) -> bool {
-        self.recovery.is_set_aside(group)
+    fn status_with_mark(&self, group: GroupId, is_marked: bool) -> ReplicaStatus {
+        self.recovery.status_with_mark(group, is_marked)
     }
 
     fn record(&self, group: GroupId) -> Option<Arc<Channel>> {

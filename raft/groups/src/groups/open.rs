@@ -78,7 +78,7 @@ impl Groups {
             self.wait_for_channel(group).await?;
             group.skip_opening_queue();
         };
-        let recovering = group.is_recovering();
+        let recovering = group.replica_status().lacks_state();
         let mut first_voters = None;
         if id != DIRECTORY && stored.is_pristine() && !recovering {
             first_voters = self.first_voters(group)?;

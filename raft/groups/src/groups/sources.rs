@@ -143,15 +143,11 @@ where
     }
 }
 
-/// Returns a snapshot of a local replica, which may be closed. It fails if the replica has been released or set aside
-/// since it was chosen, because the snapshot could then look empty.
+/// Returns a snapshot of a local replica, which may be closed. It fails with `NoLeader` unless the replica is
+/// [whole](super::stored).
 pub fn rows(groups: &Groups, group: u64) -> Result<SnapshotRows, ReadError> {
-    let id = GroupId(group);
-    let snapshot = groups.ctx.store.snapshot(id).map_err(storage_error)?;
-    match groups.lacks_state(id) || positions::is_released(&groups.ctx, id)? {
-        true => Err(ReadError::NoLeader),
-        false => Ok(SnapshotRows::new(snapshot)),
-    }
+    let snapshot = groups.whole_replica(GroupId(group))?;
+    snapshot.map(SnapshotRows::new).ok_or(ReadError::NoLeader)
 }
 
 /// Returns the positions of those of a node's replicas that count toward a majority.

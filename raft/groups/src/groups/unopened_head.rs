@@ -12,13 +12,13 @@ use std::time::Duration;
 use accord_consensus::Membership;
 use accord_consensus::stored_membership;
 use accord_machine::Extent;
-use accord_machine::channel;
 use accord_storage::ReplicaPosition;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use crate::groups::Groups;
 use crate::groups::group::Group;
+use crate::groups::stored;
 use crate::rpc::positions::PositionReport;
 
 /// The timeout for the peers' responses, close to the failure detection timeout. On failure, the caller wakes
@@ -40,8 +40,7 @@ pub async fn of(groups: &Groups, group: &Group) -> Option<Extent> {
     if confirmed.await != Ok(true) {
         return None;
     }
-    let row = store.state_row(group.id, &channel::head_key());
-    let head = channel::decode_head(row.ok()?.as_deref()).ok()?;
+    let head = stored::least_head(store, group.id).ok()?;
     // If the replica has opened in the meantime, a snapshot may have replaced the state that was read.
     (group.open_replica().is_none() && !group.is_deleted()).then_some(head.extent())
 }

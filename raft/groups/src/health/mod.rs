@@ -8,4 +8,5 @@ pub mod halted;
 pub mod recovery;
 pub mod rejoin_marker;
 pub mod restore_marker;
+pub mod status;
 pub mod vitals;

@@ -14,6 +14,8 @@ use accord_storage::GroupId;
 use accord_storage::Store;
 use tokio::time::Instant;
 
+use super::status::ReplicaStatus;
+
 /// The time at which `accord rejoin` created the store: Unix milliseconds, 8 bytes little-endian.
 pub const REJOIN_FACT: &str = "rejoin";
 /// The lowest id among groups created after the directory recovered on this node. These groups need no
@@ -105,9 +107,15 @@ impl Recovery {
         self.incarnation > 0 && matches!(self.store.fact(&recovered_fact(group)), Ok(Some(_)))
     }
 
-    /// Whether the replica, open or closed, lost its state and has not recovered yet.
-    pub fn may_have_lost_state(&self, group: GroupId) -> bool {
-        self.awaits_rejoin(group) || self.is_set_aside(group)
+    /// Returns the status of a replica, open or closed, apart from its placement and the free space.
+    pub fn status_on_disk(&self, group: GroupId) -> ReplicaStatus {
+        self.status_with_mark(group, self.is_marked(group))
+    }
+
+    /// Like [`Recovery::status_on_disk`], for a caller that has cached the group's recovery mark.
+    pub(crate) fn status_with_mark(&self, group: GroupId, is_marked: bool) -> ReplicaStatus {
+        let lacks_state = (!is_marked && self.may_affect(group)) || self.is_set_aside(group);
+        ReplicaStatus::on_disk(lacks_state, self.store.is_halted(group))
     }
 
     fn awaits_rejoin(&self, group: GroupId) -> bool {

@@ -68,7 +68,7 @@ pub(super) async fn process(groups: &Arc<Groups>, id: GroupId, is_late: bool) ->
     }
     let group = groups.get(id);
     group.load_record();
-    if group.is_recovering() || !group.has_local_replica() {
+    if group.replica_status().lacks_state() || !group.has_local_replica() {
         return ProcessResult::Elsewhere;
     }
     match process_due_work(groups, &group).await {

@@ -207,7 +207,7 @@ impl Holder {
         let group = self.groups.get(id);
         group.touch();
         group.load_record();
-        if group.is_recovering() {
+        if group.replica_status().lacks_state() {
             return Err(ReadError::Recovering);
         }
         group.caught_up(Consistency::Linearizable).await.map(drop)

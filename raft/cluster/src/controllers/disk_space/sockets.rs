@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::channel;
 use accord_runtime::vital;
 use accord_storage::GroupId;
 use accord_storage::Space;
@@ -13,6 +12,7 @@ use tokio::sync::oneshot;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::groups::Groups;
+use crate::groups::stored;
 use crate::groups::unopened_head;
 
 /// The interval between checks whether a feed is still needed.
@@ -40,8 +40,7 @@ pub(crate) fn start_feed(groups: &Arc<Groups>, id: GroupId) {
 
 async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
     let id = GroupId(channel.group);
-    let head = groups.ctx.store.state_row(id, &channel::head_key()).ok();
-    let head = head.and_then(|row| channel::decode_head(row.as_deref()).ok());
+    let head = stored::least_head(&groups.ctx.store, id);
     // The stored head may be stale. That is harmless, because delivery skips duplicates.
     let after = head.unwrap_or_default().pos();
     let (_hold, held) = oneshot::channel();
@@ -55,7 +54,7 @@ async fn follow(groups: Arc<Groups>, channel: Arc<Channel>) {
 async fn wait_until_unneeded(groups: &Arc<Groups>, id: GroupId) {
     while groups.ctx.delivery.follows(id) {
         let has_space = groups.ctx.store.space() > Space::Scarce;
-        if has_space && !groups.ctx.store.is_halted(id) && has_caught_up(groups, id).await {
+        if has_space && !groups.status_on_disk(id).has_halted() && has_caught_up(groups, id).await {
             return;
         }
         tokio::time::sleep_until(groups.ctx.next_beat(CHECK_INTERVAL)).await;

@@ -27,6 +27,7 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
+use crate::groups::stored;
 
 /// The number of a group's queued reviews that are in memory at a time.
 const PAGE_REVIEWS: usize = 32_768;
@@ -63,7 +64,9 @@ impl Erasure {
         loop {
             let read = self.on_store(move |store| {
                 let mut reviews = store.reviews(id, after.as_ref(), cutoff, PAGE_REVIEWS)?;
-                let applied = store.snapshot(id)?.applied().map(|applied| applied.index);
+                let applied = stored::own_copy(store, id)?
+                    .applied()
+                    .map(|applied| applied.index);
                 let is_destroyed = store.is_destroyed(id)?;
                 reviews.retain(|review| is_destroyed || Some(review.span.last) <= applied);
                 Ok(reviews)
@@ -167,7 +170,7 @@ impl Erasure {
 
 /// Returns the floor of a channel's retained history, if the replica stores entries below it.
 pub(super) fn higher_floor(store: &Store, id: GroupId) -> Result<Option<Floor>, ReadError> {
-    let snapshot = store.snapshot(id).map_err(storage_error)?;
+    let snapshot = stored::own_copy(store, id).map_err(storage_error)?;
     let stored_from = snapshot.first_entry();
     let rows = SnapshotRows::new(snapshot);
     let found = channel::floor_row(&rows).map_err(storage_error)?;
@@ -184,7 +187,7 @@ pub(super) fn higher_floor(store: &Store, id: GroupId) -> Result<Option<Floor>, 
 /// Runs one step of a review, and returns the blanked entries in order. Returns `None` if the replica is empty
 /// or destroyed.
 fn step(store: &Store, id: GroupId, review: &mut Review) -> Result<Option<Vec<Entry>>, ReadError> {
-    let snapshot = store.snapshot(id).map_err(storage_error)?;
+    let snapshot = stored::own_copy(store, id).map_err(storage_error)?;
     if snapshot.applied().is_none() {
         return Ok(None);
     }

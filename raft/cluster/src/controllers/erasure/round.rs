@@ -29,6 +29,7 @@ use crate::api::storage_error;
 use crate::controllers::deletion;
 use crate::controllers::runner::Controller;
 use crate::controllers::runner::Next;
+use crate::groups::stored;
 
 const PROGRESS_FACT: &str = "erasure progress";
 /// A round waits for at most five seconds until deleted channels are destroyed.
@@ -276,7 +277,7 @@ impl Rounds {
                 self.save();
             }
             let log = erasure.on_store(move |store| {
-                let snapshot = store.snapshot(id)?;
+                let snapshot = stored::own_copy(store, id)?;
                 Ok(snapshot.applied().map(|applied| LogSpan {
                     first: snapshot.first_entry(),
                     last: applied.index,

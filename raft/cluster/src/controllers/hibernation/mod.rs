@@ -99,7 +99,7 @@ impl Hibernation {
 
 /// Whether the replica follows the given leader, and has stored and applied that leader's whole log.
 fn is_caught_up_to(group: &Group, place: LeaderPosition) -> bool {
-    !group.is_recovering()
+    !group.replica_status().lacks_state()
         && group.open_replica().is_some_and(|replica| {
             let consensus = &replica.consensus;
             consensus.place() == Some(place) && consensus.is_settled()

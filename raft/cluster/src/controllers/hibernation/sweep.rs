@@ -99,7 +99,7 @@ impl Controller for Sweeper {
 fn eviction_threshold(groups: &Groups) -> u64 {
     let ctx = &groups.ctx;
     let awake = groups.registry.survey(|group| {
-        let stays = group.id == DIRECTORY || group.is_recovering();
+        let stays = group.id == DIRECTORY || group.replica_status().lacks_state();
         (!stays).then(|| Awake {
             used_ms: group.used_ms(),
             closes_here: !is_led_elsewhere(ctx, group),
@@ -174,7 +174,7 @@ impl Sweep<'_> {
     /// Applies the policy to a group. `caught_up` is the result of polling its followers, if they were
     /// polled.
     fn decision(&self, group: &Group, caught_up: Option<&CaughtUpFollowers>) -> Decision {
-        if group.id == DIRECTORY || group.is_recovering() {
+        if group.id == DIRECTORY || group.replica_status().lacks_state() {
             return Decision::Stay;
         }
         // The times of last use and last contact may be later than the start of this sweep.

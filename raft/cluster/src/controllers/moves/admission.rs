@@ -43,7 +43,7 @@ pub(crate) async fn admit(
     if !placement()?.is_some_and(is_current) {
         return Err("the move has ended or changed".into());
     }
-    if group.is_recovering() {
+    if group.replica_status().lacks_state() {
         return Err(DISK_LOST.into());
     }
     let store = ctx.store.clone();

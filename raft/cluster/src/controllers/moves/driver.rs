@@ -42,6 +42,7 @@ use crate::groups::group::Replica;
 use crate::groups::leadership::policy::Penalty;
 use crate::groups::leadership::standings;
 use crate::groups::recovery::promise::DISK_LOST;
+use crate::groups::stored;
 use crate::rpc;
 use crate::rpc::CLIENT_DEADLINE;
 use crate::rpc::Request;
@@ -365,7 +366,7 @@ async fn hand_over(group: &GroupHandle, placement: &Placement, current: &[NodeId
 
 /// Estimates the size of the replica's stored entries.
 fn history_bytes(groups: &Groups, replica: &Replica) -> u64 {
-    let Ok(snapshot) = groups.ctx.store.snapshot(replica.consensus.group().id()) else {
+    let Ok(snapshot) = stored::own_copy(&groups.ctx.store, replica.consensus.group().id()) else {
         return 0;
     };
     let first = snapshot.first_entry();

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::channel;
 use accord_machine::directory;
 use accord_machine::directory::moves;
 use accord_runtime::vital;
@@ -28,6 +27,7 @@ use crate::controllers::runner::Next;
 use crate::controllers::runner::changed;
 use crate::groups::Groups;
 use crate::groups::holding;
+use crate::groups::stored;
 
 /// The number of placement changes after which this node has released its replicas.
 const RELEASED_FACT: &str = "placements released";
@@ -116,7 +116,7 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result
     // Sockets that attach from now on see the new placement. The earlier ones may rely on the local replica.
     // A halted replica's sockets have a feed already.
     if ctx.delivery.follows(id)
-        && !ctx.store.is_halted(id)
+        && !groups.status_on_disk(id).has_halted()
         && let Some((record, placement)) =
             moves::placed_channel(&ctx.directory_rows(), id.0).map_err(storage_error)?
         && placement.has_moved
@@ -125,14 +125,8 @@ fn reroute_group(groups: &Arc<Groups>, id: GroupId, feeds: &mut Feeds) -> Result
             || holding::has_replica(&ctx.store, id).map_err(storage_error)?)
         && !ctx.store.is_destroyed(id).map_err(storage_error)?
     {
-        let head = ctx
-            .store
-            .state_row(id, &channel::head_key())
-            .map_err(storage_error)?;
         // The stored head may be stale. That is harmless, because delivery skips duplicates.
-        let after = channel::decode_head(head.as_deref())
-            .map_err(storage_error)?
-            .pos();
+        let after = stored::least_head(&ctx.store, id)?.pos();
         let groups = Arc::clone(groups);
         let (hold, held) = oneshot::channel();
         feeds.insert(id, hold);

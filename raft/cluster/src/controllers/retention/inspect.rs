@@ -18,6 +18,7 @@ use crate::api::storage_error;
 use crate::context::Context;
 use crate::groups::Groups;
 use crate::groups::group::Group;
+use crate::groups::stored;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
@@ -59,7 +60,7 @@ pub(super) fn policy_of(ctx: &Context, id: GroupId) -> Result<Option<Retention>,
 
 /// Returns a consistent view of a replica's rows and entries.
 pub(super) fn rows_of(ctx: &Context, id: GroupId) -> Result<SnapshotRows, ReadError> {
-    let snapshot = ctx.store.snapshot(id).map_err(storage_error)?;
+    let snapshot = stored::own_copy(&ctx.store, id).map_err(storage_error)?;
     Ok(SnapshotRows::new(snapshot))
 }
 

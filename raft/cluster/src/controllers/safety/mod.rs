@@ -121,7 +121,7 @@ impl Safety {
         let (restarting, are_linked) = (lock(&self.restarting).clone(), self.links_now());
         for mut group in surveyed {
             // A node that cannot read its directory calls its replicas recovering, although they vote.
-            let is_own_intact = !self.recovery.may_have_lost_state(group.id);
+            let is_own_intact = !self.recovery.status_on_disk(group.id).lacks_state();
             for (voter, gap) in &mut group.replicas {
                 let is_excused = match gap {
                     Some(Gap::Recovering) if *voter == self.ctx.node() => is_own_intact,

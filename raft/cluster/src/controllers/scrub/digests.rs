@@ -174,8 +174,8 @@ impl Scrub {
         );
         let current = blocking(move || {
             let snapshot = |id| {
-                let is_whole =
-                    !scrub.recovery.may_have_lost_state(id) && !scrub.ctx.store.is_damaged(id);
+                let is_whole = !scrub.recovery.status_on_disk(id).lacks_state()
+                    && !scrub.ctx.store.is_damaged(id);
                 is_whole.then(|| scrub.ctx.store.snapshot(id).ok())?
             };
             Ok(Vec::from_iter(ids.into_iter().map(snapshot)))

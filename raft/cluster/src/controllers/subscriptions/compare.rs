@@ -111,7 +111,8 @@ pub(super) fn closed(
     if subscriptions.covering(place).next().is_none() || !placement.is_held_by(ctx.node()) {
         return Ok((finding, None));
     }
-    let is_whole = placement.voters.contains(&ctx.node()) && !groups.lacks_state(id);
+    let is_whole =
+        placement.voters.contains(&ctx.node()) && !groups.status_on_disk(id).lacks_state();
     let leader = match is_whole.then(|| compare(groups, subscriptions, (&channel, place))) {
         Some(Ok((own, leader))) => {
             finding.own = own;

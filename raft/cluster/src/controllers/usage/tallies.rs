@@ -12,6 +12,7 @@ use super::shares::Measured;
 use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
+use crate::groups::stored;
 
 /// The state of a measurement, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +36,7 @@ pub(super) fn update(
     let stored = store.fact(&name).map_err(storage_error)?;
     let stored = stored.and_then(|bytes| Tally::decode(&bytes, &era));
     let stored = stored.unwrap_or_default();
-    let snapshot = store.snapshot(id).map_err(storage_error)?;
+    let snapshot = stored::own_copy(store, id).map_err(storage_error)?;
     let applied = snapshot.applied().map_or(0, |applied| applied.index);
     let rows = SnapshotRows::new(snapshot);
     let history = History::new(&rows).map_err(storage_error)?;

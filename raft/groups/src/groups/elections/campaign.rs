@@ -68,7 +68,7 @@ pub(super) async fn campaign_in_turn(
     let is_over = |dead: Option<NodeId>| {
         let returned = dead.is_some_and(|dead| group.may_lead(dead));
         // A draining node must not win back a group that it is handing over.
-        let is_out = group.is_recovering()
+        let is_out = group.replica_status().lacks_state()
             || !replica.is_admitted()
             || replica.is_released()
             || has_no_vote(&replica, ctx.node())
@@ -172,7 +172,7 @@ fn request_missed_move(group: &Group, replica: &Replica) {
     let voters = &placement.voters;
     if placement.has_moved
         && voters.contains(&node)
-        && !group.is_recovering()
+        && !group.replica_status().lacks_state()
         && replica.consensus.membership() != Membership::single(voters).into()
     {
         for other in voters.iter().filter(|other| **other != node) {

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use accord_machine::Committed;
 use accord_machine::Pos;
-use accord_machine::channel;
 use accord_machine::directory::moves;
 use accord_machine::directory::moves::Placement;
 use accord_runtime::pause;
@@ -27,6 +26,7 @@ use tokio::time::Instant;
 use crate::api::Channel;
 use crate::context::Context;
 use crate::groups::disk_space;
+use crate::groups::stored;
 use crate::rpc;
 use crate::rpc::Request;
 use crate::rpc::feed::Feed;
@@ -213,12 +213,8 @@ impl Follower<'_> {
 
 /// Whether the local replica has delivered the events up to `pos`, and can deliver the next ones.
 fn has_delivered_locally(ctx: &Context, record: &Channel, pos: Pos) -> bool {
-    let row = ctx
-        .store
-        .state_row(GroupId(record.group), &channel::head_key())
-        .ok();
-    let head = row.and_then(|row| channel::decode_head(row.as_deref()).ok());
-    head.is_some_and(|head| head.pos() >= pos) && !disk_space::is_full(ctx, ctx.node())
+    let head = stored::least_head(&ctx.store, GroupId(record.group));
+    head.is_ok_and(|head| head.pos() >= pos) && !disk_space::is_full(ctx, ctx.node())
 }
 
 async fn long_poll(ctx: &Context, node: Option<NodeId>, group: u64, after: Pos) -> Option<Update> {

@@ -10,6 +10,7 @@ use super::handle::GroupHandle;
 use super::lane::LaneResources;
 use crate::api::Channel;
 use crate::api::ReadError;
+use crate::health::status::ReplicaStatus;
 
 pub trait Host: Send + Sync + 'static {
     /// Opens the group's replica, after waiting for an opening permit.
@@ -22,12 +23,8 @@ pub trait Host: Send + Sync + 'static {
     /// Called when the presumed leader has rejected a request.
     fn leader_refused(&self, group: &GroupHandle);
 
-    /// Whether this node may have lost the replica's votes and acknowledgements. The group's own recovery
-    /// marker overrides this.
-    fn may_have_lost_state(&self, group: GroupId) -> bool;
-
-    /// Whether the replica waits for the repair of its damaged data, or for that of the directory.
-    fn is_set_aside(&self, group: GroupId) -> bool;
+    /// Returns the replica's status on disk, given the group's recovery mark.
+    fn status_with_mark(&self, group: GroupId, is_marked: bool) -> ReplicaStatus;
 
     /// Returns the group's record from the local copy of the directory.
     fn record(&self, group: GroupId) -> Option<Arc<Channel>>;

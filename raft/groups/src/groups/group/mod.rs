@@ -49,6 +49,8 @@ use crate::context::Context;
 use crate::fair::Share;
 use crate::groups::disk_space;
 use crate::groups::disk_space::freeing;
+use crate::health::status::ReplicaStatus;
+use crate::health::status::Transitions;
 use crate::rpc;
 use crate::rpc::Request;
 use crate::rpc::format::OneGroup;
@@ -76,8 +78,9 @@ pub struct Group {
     replica: RwLock<Option<Arc<Replica>>>,
     /// Held while the replica is opened, admitted or released.
     replica_lock: Mutex<()>,
-    /// Whether the group's own marker shows that it has recovered. See [`Group::is_recovering`].
+    /// Whether the group's own marker shows that it has recovered.
     recovered: AtomicBool,
+    transitions: Transitions,
     /// Created when this node first writes to the group or leads it. Most followers never need a lane.
     lane: OnceLock<LaneHandle>,
     appends: Appends,
@@ -118,6 +121,7 @@ impl Group {
             replica: RwLock::default(),
             replica_lock: Mutex::default(),
             recovered: AtomicBool::new(recovered),
+            transitions: Transitions::default(),
             lane: OnceLock::new(),
             appends: Appends::default(),
             candidate: AtomicBool::new(false),
@@ -199,11 +203,15 @@ impl Group {
         Ok(())
     }
 
-    /// Whether the replica may have lost votes and acknowledgements. If so, it must not vote, campaign or
-    /// bootstrap.
-    pub fn is_recovering(&self) -> bool {
-        (!self.recovered.load(Ordering::Acquire) && self.host.may_have_lost_state(self.id))
-            || self.host.is_set_aside(self.id)
+    /// Returns the status of the local replica. A closed one counts as absent until the record is loaded.
+    pub fn replica_status(&self) -> ReplicaStatus {
+        self.transitions.observe(|| {
+            let is_marked = self.recovered.load(Ordering::Acquire);
+            self.host.status_with_mark(self.id, is_marked).in_group(
+                || self.has_local_replica(),
+                || disk_space::falls_behind(&self.ctx, self.id, || self.replicas()),
+            )
+        })
     }
 
     pub fn set_recovered(&self) {
@@ -288,13 +296,9 @@ impl Group {
         self.ctx.may_lead(self.id, node) && !self.has_left(node)
     }
 
-    /// Whether the local replica can serve requests. The other replicas serve them while this one is
-    /// recovering, has halted or lacks disk space for new entries.
+    /// Whether the local replica can serve requests. In any other status, the other replicas serve them.
     pub fn can_serve_locally(&self) -> bool {
-        self.has_local_replica()
-            && !self.is_recovering()
-            && !self.ctx.store.is_halted(self.id)
-            && !disk_space::falls_behind(&self.ctx, self.id, || self.replicas())
+        self.replica_status() == ReplicaStatus::Serving
     }
 
     /// Checks that the replicas have disk space for a write.

@@ -139,7 +139,7 @@ impl GroupHandle {
             return Ok(replica);
         }
         self.check_exists()?;
-        if self.is_recovering() {
+        if self.replica_status().lacks_state() {
             return Err(ReadError::Recovering);
         }
         self.open_replica_once().await
@@ -212,7 +212,7 @@ impl GroupHandle {
         }
         match self.caught_up(consistency).await {
             Err(ReadError::NoLeader) if !self.has_local_replica() => Ok(None),
-            Err(_) if self.ctx.store.is_halted(self.id) => Ok(None),
+            Err(_) if self.replica_status().has_halted() => Ok(None),
             caught_up => caught_up.map(Some),
         }
     }

@@ -22,6 +22,7 @@ use crate::groups::Groups;
 use crate::groups::feed::wire::WatchId;
 use crate::groups::feed::wire::WatchUpdate;
 use crate::groups::history;
+use crate::groups::stored;
 use crate::rpc::feed::FeedRequest;
 use crate::rpc::feed::FollowRequest;
 use crate::rpc::feed::Update;
@@ -102,9 +103,7 @@ fn is_idle(groups: &Groups, id: GroupId, after: Pos) -> Result<bool, ReadError> 
     if groups.has_moved_away(id)? || groups.is_deleted(id)? {
         return Ok(false);
     }
-    let row = groups.ctx.store.state_row(id, &channel::head_key());
-    let head = channel::decode_head(row.map_err(storage_error)?.as_deref());
-    Ok(head.map_err(storage_error)?.pos() <= after)
+    Ok(stored::least_head(&groups.ctx.store, id)?.pos() <= after)
 }
 
 /// Whether a closed replica has entries that a crash left unapplied. They may be acknowledged events.
@@ -116,7 +115,7 @@ fn has_unapplied_entries(groups: &Groups, id: GroupId) -> bool {
 /// Waits for events after `request.after`, and returns them.
 async fn next_update(groups: &Groups, request: FollowRequest) -> Result<Update, ReadError> {
     let id = GroupId(request.group);
-    if groups.recovery.may_have_lost_state(id) {
+    if groups.recovery.status_on_disk(id).lacks_state() {
         return Err(ReadError::Recovering);
     }
     let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);

@@ -66,8 +66,9 @@ async fn open(
             Purpose::Ballot(last) => loss.has_vote && rules::may_vote(loss.last, last),
             Purpose::Status | Purpose::Replication | Purpose::Vote => false,
         });
-    let lacks_state =
-        (needs_log || purpose == Purpose::Term) && !remembers && group.is_recovering();
+    let lacks_state = (needs_log || purpose == Purpose::Term)
+        && !remembers
+        && group.replica_status().lacks_state();
     // In recovery from quorum loss, a recovering replica may vote for the node whose copy continues.
     let is_source =
         lacks_state && Box::pin(sole_source_of(&groups.witness, id)).await == Ok(Some(from));
@@ -78,7 +79,7 @@ async fn open(
         group.open_replica().is_some()
             && source.is_some_and(|source| source == from || purpose == Purpose::Term)
     };
-    if lacks_state && group.is_recovering() && !is_source && !is_repaired() {
+    if lacks_state && group.replica_status().lacks_state() && !is_source && !is_repaired() {
         return Err(DISK_LOST.into());
     }
     let replica = match is_source || remembers {
@@ -112,7 +113,7 @@ async fn open_for_read(
 /// Returns the replica for a forwarded client request, opening it if necessary. Fails while the replica is
 /// recovering.
 async fn serving_replica(group: &GroupHandle) -> Result<Arc<Replica>, ReadError> {
-    match group.is_recovering() {
+    match group.replica_status().lacks_state() {
         true => Err(ReadError::Recovering),
         false => group.replica().await,
     }

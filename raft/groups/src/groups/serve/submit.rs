@@ -53,7 +53,7 @@ fn is_part_of(node: NodeId, bytes: &Bytes) -> Result<(), Rejection> {
 
 /// Opens the replica in the background for a forwarded part.
 fn wake(group: &GroupHandle) {
-    if group.open_replica().is_none() && !group.is_recovering() {
+    if group.open_replica().is_none() && !group.replica_status().lacks_state() {
         let group = group.clone();
         accord_runtime::spawn(async move {
             let opened = serving_replica(&group).await;

@@ -92,7 +92,7 @@ pub async fn fast_vote(groups: Arc<Groups>, from: NodeId, body: Bytes) -> Result
     let (id, request) = consensus::FastVoteRequest::decode(from, &body).map_err(Rejection::of)?;
     let group = groups.get(GroupId(id));
     group.touch();
-    if group.is_recovering() {
+    if group.replica_status().lacks_state() {
         return Err(Rejection::of(ReadError::Recovering));
     }
     let ctx = &group.ctx;

@@ -171,7 +171,7 @@ impl OldStores {
         let group = GroupId(survey.group);
         let vote = self.witness.ctx.store.vote(group).map_err(Rejection::of)?;
         Ok(
-            match vote.is_none() && self.recovery.may_have_lost_state(group) {
+            match vote.is_none() && self.recovery.status_on_disk(group).lacks_state() {
                 true => self.offer(survey),
                 false => Offer::TooLate,
             },
