@@ -250,6 +250,21 @@ const RULES: &[Rule] = &[
         tests_too: true,
     },
     Rule {
+        statement: "In a running node, only `groups/stored.rs` and the scrub read the rows of a channel's closed replica.",
+        words: &["state_row", "snapshot_by_id"],
+        packages: &[],
+        forbidden_in: |path| {
+            let is_in = |places: &[&str]| places.iter().any(|it| path.starts_with(it));
+            is_in(&["raft/groups/src/", "raft/cluster/src/"])
+                && !is_in(&[
+                    "raft/groups/src/groups/stored.rs",
+                    "raft/cluster/src/controllers/scrub/",
+                    "raft/cluster/src/offline/",
+                ])
+        },
+        tests_too: false,
+    },
+    Rule {
         statement: "Only modules named `codec` call bincode's encoders and decoders.",
         words: &[
             "encode_to_vec",
@@ -401,7 +416,10 @@ fn code_violations(file: &TextFile) -> Vec<String> {
     // The adapter's folder has the name of the library.
     let code = blank_out_prose(&file.text)
         .replace("crate::openraft", "")
-        .replace("mod openraft;", "");
+        .replace("mod openraft;", "")
+        // Of the methods with this name, only the store's takes an argument.
+        .replace(".snapshot()", "")
+        .replace(".snapshot(", ".snapshot_by_id(");
     let words: HashSet<&str> = identifiers(&code).map(|(_, word)| word).collect();
     let product = blank_out_test_modules(&code);
     let mut found = Vec::new();

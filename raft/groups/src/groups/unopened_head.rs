@@ -42,7 +42,10 @@ pub async fn of(groups: &Groups, group: &Group) -> Option<Extent> {
     }
     let head = stored::least_head(store, group.id).ok()?;
     // If the replica has opened in the meantime, a snapshot may have replaced the state that was read.
-    (group.open_replica().is_none() && !group.is_deleted()).then_some(head.extent())
+    let is_closed = group.open_replica().is_none() && !group.is_deleted();
+    // A release changes the status before it deletes the rows.
+    group.load_record();
+    (is_closed && group.can_serve_locally()).then_some(head.extent())
 }
 
 /// Whether a majority of the replicas, including this one, has the same last log entry.

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_consensus::SnapshotRows;
 use accord_machine::EncodedCommand;
 use accord_machine::MachineError;
 use accord_machine::ToCommand as _;
@@ -32,6 +31,7 @@ use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::group::outbox::CommandOutcome;
+use crate::groups::sources;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
 use crate::rpc::format::Empty;
@@ -132,10 +132,7 @@ fn find(
         let read = |rows: &dyn View| of_jobs(rows, |job| Ok(selection.has(job))).ok();
         let commands = match groups.registry.look(id, Group::open_replica).flatten() {
             Some(replica) => read(&replica.rows),
-            None => store
-                .snapshot(id)
-                .ok()
-                .and_then(|it| read(&SnapshotRows::new(it))),
+            None => sources::rows(groups, id.0).ok().and_then(|it| read(&it)),
         };
         found.extend(commands.filter(|it| !it.is_empty()).map(|it| (id, it)));
     }

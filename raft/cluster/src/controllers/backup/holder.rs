@@ -13,7 +13,6 @@ use accord_runtime::lock::lock;
 use accord_runtime::pause;
 use accord_storage::GroupId;
 use accord_storage::LogId;
-use accord_storage::Store;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use futures_util::StreamExt;
@@ -86,11 +85,10 @@ impl Holder {
         check_count(groups.len())?;
         let ids = groups.into_iter().map(GroupId).collect();
         let found = positions::own(&self.groups.ctx, &self.recovery, ids).await;
-        let ((ids, positions), store) =
-            (found.map_err(Rejection::of)?, self.groups.ctx.store.clone());
+        let (ids, positions) = found.map_err(Rejection::of)?;
         let read = move || {
             let all = ids.into_iter().zip(positions);
-            all.map(|(id, position)| report(&store, id, position))
+            all.map(|(id, position)| report(&self.groups, id, position))
                 .collect()
         };
         accord_runtime::blocking(read)
@@ -138,7 +136,7 @@ impl Holder {
             skip_or_fail(&self.groups, skips, failure, &mut frames)?;
         }
         let reading = Reading {
-            reader: Reader::new(self.groups.ctx.store.clone(), items),
+            reader: Reader::new(Arc::clone(&self.groups), items),
             skips,
             _slot: slot,
         };
@@ -249,17 +247,18 @@ fn check_count(groups: usize) -> Result<(), Rejection> {
 }
 
 fn report(
-    store: &Store,
+    groups: &Groups,
     id: GroupId,
     reported: PositionReport,
 ) -> Result<Option<Report>, Rejection> {
+    let store = &groups.ctx.store;
     if reported.is_recovering || store.is_damaged(id) {
         return Ok(None);
     }
     let membership = stored_membership(store, id).map_err(Rejection::of)?;
-    let intact_from = store
-        .snapshot(id)
-        .and_then(|snapshot| snapshot.intact_from());
+    let Some(snapshot) = groups.whole_replica(id).map_err(Rejection::of)? else {
+        return Ok(None);
+    };
     let pair = |id: LogId| (id.term, id.index);
     Ok(Some(Report {
         last: reported.position.last.map(pair),
@@ -268,6 +267,6 @@ fn report(
             true => membership.voters().to_vec(),
             false => Vec::new(),
         },
-        intact_from: intact_from.map_err(Rejection::of)?,
+        intact_from: snapshot.intact_from().map_err(Rejection::of)?,
     }))
 }

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use accord_storage::Chunks;
 use accord_storage::GroupId;
 use accord_storage::HeldData;
 use accord_storage::Snapshot;
-use accord_storage::Store;
 use accord_transport::Rejection;
 
 use super::Position;
@@ -15,12 +15,14 @@ use super::frame;
 use super::frame::Frame;
 use super::frame::Header;
 use super::wire::Item;
+use crate::groups::Groups;
 
 /// The size at which a piece ends. It is small enough not to delay a link's other responses for long.
 const PIECE_BYTES: usize = 256 << 10;
+const GONE: &str = "its replica has moved or was deleted";
 
 pub(super) struct Reader {
-    store: Store,
+    groups: Arc<Groups>,
     items: VecDeque<Item>,
     segment: Option<Segment>,
 }
@@ -34,9 +36,9 @@ struct Segment {
 }
 
 impl Reader {
-    pub(super) fn new(store: Store, items: Vec<Item>) -> Reader {
+    pub(super) fn new(groups: Arc<Groups>, items: Vec<Item>) -> Reader {
         Reader {
-            store,
+            groups,
             items: items.into(),
             segment: None,
         }
@@ -55,7 +57,7 @@ impl Reader {
                 frame.encode(piece);
                 self.segment = (frame != Frame::End).then_some(segment);
             } else if let Some(item) = self.items.pop_front() {
-                let begun = begin(&self.store, item).map_err(|error| (item.group, error))?;
+                let begun = begin(&self.groups, item).map_err(|error| (item.group, error))?;
                 if let Some((header, segment)) = begun {
                     Frame::Header(header).encode(piece);
                     self.segment = Some(segment);
@@ -69,11 +71,12 @@ impl Reader {
 }
 
 /// Returns `None` if the backup needs no segment, because the group has not changed.
-fn begin(store: &Store, item: Item) -> Result<Option<(Header, Segment)>, Rejection> {
-    let snapshot = store.snapshot(GroupId(item.group)).map_err(Rejection::of)?;
+fn begin(groups: &Groups, item: Item) -> Result<Option<(Header, Segment)>, Rejection> {
+    let snapshot = groups.whole_replica(GroupId(item.group));
+    let snapshot = snapshot.map_err(Rejection::of)?.ok_or(GONE)?;
     let position = Position::new(item.history, snapshot.applied());
     if position.length < item.length_min.unwrap_or(1) {
-        return Err("its replica has moved or was deleted".into());
+        return Err(GONE.into());
     }
     if item.after == Some(position) && !item.needs_base {
         return Ok(None);

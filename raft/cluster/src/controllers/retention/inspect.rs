@@ -58,12 +58,6 @@ pub(super) fn policy_of(ctx: &Context, id: GroupId) -> Result<Option<Retention>,
     }
 }
 
-/// Returns a consistent view of a replica's rows and entries.
-pub(super) fn rows_of(ctx: &Context, id: GroupId) -> Result<SnapshotRows, ReadError> {
-    let snapshot = stored::own_copy(&ctx.store, id).map_err(storage_error)?;
-    Ok(SnapshotRows::new(snapshot))
-}
-
 fn one(groups: &Groups, id: GroupId) -> Result<Finding, ReadError> {
     let ctx = &groups.ctx;
     let policy = policy_of(ctx, id).map_err(storage_error)?;
@@ -80,7 +74,9 @@ fn one(groups: &Groups, id: GroupId) -> Result<Finding, ReadError> {
         }
     }
     let is_active = is_open || ctx.delivery.follows(id) || groups.feeds.heads.is_followed(id);
-    compare(&rows_of(ctx, id)?, policy, is_active).map_err(storage_error)
+    // A replica that is still arriving needs its timer too. The trim reads a whole one.
+    let snapshot = stored::own_copy(&ctx.store, id).map_err(storage_error)?;
+    compare(&SnapshotRows::new(snapshot), policy, is_active).map_err(storage_error)
 }
 
 fn compare(

@@ -34,6 +34,7 @@ use crate::api::ReadError;
 use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::groups::group::Group;
+use crate::groups::sources;
 use crate::rpc::CLIENT_DEADLINE;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
@@ -116,9 +117,9 @@ async fn count_locally(groups: &Arc<Groups>, request: ExpiryQuery) -> Counts {
     ids.truncate(PAGE_CHANNELS);
     let current = stream::iter(ids).map(|id| catch_up(groups, GroupId(id)));
     let current: Vec<_> = current.buffer_unordered(CONCURRENCY_MAX).collect().await;
-    let ctx = Arc::clone(&groups.ctx);
+    let groups = Arc::clone(groups);
     let count = move |id: GroupId| {
-        let rows = inspect::rows_of(&ctx, id).ok()?;
+        let rows = sources::rows(&groups, id.0).ok()?;
         let head = channel::head(&rows).ok()?;
         let through = channel::expired_through(&rows, policy, now_ms).ok()?;
         Some((id.0, (head.pos(), through + 1 - head.oldest())))

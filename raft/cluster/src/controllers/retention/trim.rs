@@ -21,6 +21,7 @@ use crate::api::storage_error;
 use crate::controllers::agenda::process::is_responsible;
 use crate::groups::Groups;
 use crate::groups::group::GroupHandle;
+use crate::groups::sources;
 
 /// The maximum number of commands per attempt. Each deletes a bounded number of rows.
 const COMMANDS_MAX: usize = 64;
@@ -73,7 +74,7 @@ async fn attempt(groups: &Arc<Groups>, id: GroupId, is_late: bool) -> Result<Out
     let oldest = propose(&group, &trim).await?;
     if oldest == head.oldest() && !head.has_unfinished_trim() {
         let streams =
-            channel::stream_deadlines(&inspect::rows_of(ctx, id)?).map_err(storage_error)?;
+            channel::stream_deadlines(&sources::rows(groups, id.0)?).map_err(storage_error)?;
         return Ok(match streams.iter().any(|(seq, _)| *seq == oldest) {
             true => Outcome::Streaming,
             false => Outcome::Blocked,
@@ -92,7 +93,7 @@ async fn expired(groups: &Arc<Groups>, id: GroupId) -> Result<(channel::Head, u6
     if !is_time_known(ctx) {
         return Err(ReadError::Busy);
     }
-    let (rows, now_ms) = (inspect::rows_of(ctx, id)?, ctx.clocks.now_ms());
+    let (rows, now_ms) = (sources::rows(groups, id.0)?, ctx.clocks.now_ms());
     groups.directory().is_caught_up().await?;
     let policy = inspect::policy_of(ctx, id).map_err(storage_error)?;
     let search = move || {

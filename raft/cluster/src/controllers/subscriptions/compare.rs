@@ -1,6 +1,5 @@
 //! Compares a local replica with the subscriptions, without opening it or asking its peers.
 
-use accord_consensus::SnapshotRows;
 use accord_machine::DIRECTORY;
 use accord_machine::MachineError;
 use accord_machine::Pos;
@@ -26,6 +25,7 @@ use crate::groups::Groups;
 use crate::groups::backlog::Finding;
 use crate::groups::backlog::Place;
 use crate::groups::backlog::Subscriptions;
+use crate::groups::sources;
 
 /// The events that one subscription has not delivered from one replica.
 pub(super) struct Pending {
@@ -120,7 +120,7 @@ pub(super) fn closed(
             Some(leader)
         }
         // Pulls read it again, so that it holds up no other channel.
-        Some(Err(error)) if !ctx.store.is_damaged(id) => {
+        Some(Err(error)) if error != ReadError::NoLeader && !ctx.store.is_damaged(id) => {
             tracing::warn!(group = id.0, %error, "a channel could not be compared with the subscriptions");
             let covering = subscriptions.covering(place);
             finding.own = covering.map(|it| (it.id, ctx.clocks.now_ms())).collect();
@@ -150,7 +150,7 @@ fn compare(
 ) -> Result<Compared, ReadError> {
     let (store, id) = (&groups.ctx.store, GroupId(channel.group));
     let position = store.position(id).map_err(storage_error)?;
-    let rows = SnapshotRows::new(store.snapshot(id).map_err(storage_error)?);
+    let rows = sources::rows(groups, id.0)?;
     // A leader may have died after a commit that no other replica has applied.
     let unapplied_ms = (position.last > position.applied).then(|| groups.ctx.clocks.now_ms());
     let mut behind = Vec::new();

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_consensus::SnapshotRows;
 use accord_machine::Committed;
 use accord_machine::DIRECTORY;
 use accord_machine::Pos;
@@ -54,6 +53,7 @@ use crate::groups::group::Replica;
 use crate::groups::history;
 use crate::groups::history::Answer;
 use crate::groups::history::MESSAGES_MAX;
+use crate::groups::sources;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
 use crate::rpc::format::Empty;
@@ -279,10 +279,10 @@ fn estimate(
     let found = match &replica {
         Some(replica) => pending(&replica.rows, replica.tap.pos()),
         None => {
-            let Ok(stored) = store.snapshot(id) else {
+            let Ok(stored) = sources::rows(groups, id.0) else {
                 return Ok(Some(1));
             };
-            snapshot = SnapshotRows::new(stored);
+            snapshot = stored;
             pending(&snapshot, Pos::default())
         }
     };
