@@ -16,6 +16,15 @@ fn check(path: &str, text: &str, expected: &[&str]) {
 }
 
 #[test]
+fn only_a_snapshot_of_a_closed_replica_is_found() {
+    check(
+        "raft/cluster/src/a.rs",
+        "group.snapshot();\nstore.snapshot(id);",
+        &["raft/cluster/src/a.rs:2 names `snapshot_by_id`"],
+    );
+}
+
+#[test]
 fn a_forbidden_name_in_code_is_found_with_its_line() {
     check(
         "src/a.rs",

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use accord_jepsen::{Consistency, NodeView, wait_until};
+use accord_jepsen::{Api, ChannelRef, Consistency, NodeView, wait_until};
+use serde_json::{Value, json};
 
+use crate::damage::{fill, flip_while_stopped};
+use crate::disk::noise;
 use crate::support::{SOON, assert_problem, own_cluster, run, shared_apis, shared_channel};
 
 #[test]
@@ -77,21 +80,11 @@ fn a_stale_read_through_a_node_without_a_replica_never_goes_back() {
         let replicas = view.replicas;
         let mut ids = cluster.ids().into_iter();
         let outsider = cluster.api(ids.find(|id| !replicas.contains(id)).unwrap());
-        let latest = || async {
-            let found = outsider.messages(&channel, "consistency=stale").await;
-            found.map(|found| found.first().map_or(0, |message| message.seq))
-        };
         outsider.post(&channel, "ann", "one").await.unwrap();
         cluster.kill(replicas[0]).unwrap();
-        outsider.post(&channel, "ann", "two").await.unwrap();
-        wait_until("the second message is read", SOON, || async {
-            match latest().await {
-                Ok(2) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-        .await
-        .unwrap();
+        let last = outsider.post(&channel, "ann", "two").await.unwrap();
+        schedule(&outsider, &channel, last.timestamp).await;
+        wait_for_stale(&outsider, &channel, [2, 1]).await;
         // Only the one that missed it can answer now.
         cluster.pause(replicas[1]).unwrap();
         cluster.pause(replicas[2]).unwrap();
@@ -107,20 +100,102 @@ fn a_stale_read_through_a_node_without_a_replica_never_goes_back() {
         })
         .await
         .unwrap();
-        let answer = latest().await;
-        assert!(
-            answer.as_ref().map_or(true, |seq| *seq == 2),
-            "it went back: {answer:?}"
-        );
+        assert_not_back(&outsider, &channel, [2, 1]).await;
         cluster.resume(replicas[1]).unwrap();
         cluster.resume(replicas[2]).unwrap();
-        wait_until("the second message is read again", SOON, || async {
-            match latest().await {
-                Ok(2) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
+        wait_for_stale(&outsider, &channel, [2, 1]).await;
+    });
+}
+
+#[test]
+fn a_stale_read_does_not_go_back_when_the_local_replica_halts() {
+    run(180, async {
+        let cluster = own_cluster(3).await;
+        let api = cluster.api(1);
+        let channel = fill(&cluster, 1).await.remove(0).channel;
+        cluster.kill(3).unwrap();
+        let mut missed = Vec::new();
+        for seed in 100..130 {
+            missed.push(
+                api.post(&channel, "ann", &noise(seed, 3_000))
+                    .await
+                    .unwrap(),
+            );
+        }
+        schedule(&api, &channel, missed[29].timestamp).await;
+        let newest = [missed[29].seq, 1];
+        wait_for_stale(&api, &channel, newest).await;
+        // A scrub moves the messages into a table file.
+        let scrub = api.send("POST", "/api/cluster/scrub", &[], "").await;
+        assert_eq!(scrub.unwrap().status, 202);
+        wait_until("the scrub ends", SOON, || async {
+            let view: Value = api.get("/api/cluster").await.unwrap().json().unwrap();
+            (view["scrubs_pending"] == 0)
+                .then_some(())
+                .ok_or(view.to_string())
         })
         .await
         .unwrap();
+        flip_while_stopped(&cluster, 1, &missed[5]).await;
+        let api = cluster.api(1);
+        wait_for_stale(&api, &channel, newest).await;
+
+        // Only node 1 can lead now. It halts when it sends the damaged entry to node 3.
+        cluster.kill(2).unwrap();
+        cluster.start_node(3).unwrap();
+        wait_until("the replica halts", SOON, || async {
+            // The read wakes the channel, and finds no majority.
+            let _ = cluster.api(3).messages(&channel, "limit=1").await;
+            let has_halted = cluster.log(1).contains("a damaged replica has stopped");
+            has_halted.then_some(()).ok_or_else(|| "it runs".to_owned())
+        })
+        .await
+        .unwrap();
+        assert_not_back(&api, &channel, newest).await;
+        cluster.start_node(2).unwrap();
+        wait_for_stale(&api, &channel, newest).await;
     });
+}
+
+/// Schedules a message for an hour after `now_ms`.
+async fn schedule(api: &Api, channel: &ChannelRef, now_ms: u64) {
+    let body = json!({ "username": "ann", "message": "later", "deliver_at": now_ms + 3_600_000 });
+    let response = api
+        .post_json(&channel.messages(), &body, &[])
+        .await
+        .unwrap();
+    assert_eq!(response.status, 202, "{}", response.text());
+}
+
+/// Returns the head and the number of scheduled messages, each unless its stale read fails.
+async fn read_stale(api: &Api, channel: &ChannelRef) -> [Option<u64>; 2] {
+    let target = format!("{}/scheduled?consistency=stale", channel.path());
+    let (page, scheduled) = tokio::join!(
+        api.messages(channel, "consistency=stale&limit=1"),
+        api.get(&target)
+    );
+    let scheduled = scheduled.ok().filter(|it| it.status == 200);
+    [
+        page.ok().map(|it| it.first().map_or(0, |last| last.seq)),
+        scheduled.map(|it| it.json::<Vec<Value>>().unwrap().len() as u64),
+    ]
+}
+
+async fn wait_for_stale(api: &Api, channel: &ChannelRef, newest: [u64; 2]) {
+    let reached = wait_until("stale reads of the newest state", SOON, || async {
+        let found = read_stale(api, channel).await;
+        (found == newest.map(Some))
+            .then_some(())
+            .ok_or(format!("{found:?}"))
+    });
+    reached.await.unwrap();
+}
+
+async fn assert_not_back(api: &Api, channel: &ChannelRef, newest: [u64; 2]) {
+    for (found, newest) in read_stale(api, channel).await.into_iter().zip(newest) {
+        assert!(
+            found.is_none_or(|it| it == newest),
+            "it went back from {newest} to {found:?}"
+        );
+    }
 }

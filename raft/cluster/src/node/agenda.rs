@@ -26,13 +26,10 @@ use accord_machine::channel::Schedule;
 use accord_machine::channel::ScheduleRejection;
 use accord_machine::channel::{ReplyWithState, StateRejection, Transaction};
 use accord_machine::names::AgentName;
-use accord_runtime::pause;
 use accord_storage::GroupId;
-use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::Node;
-use super::POLL_INTERVAL;
 use super::post;
 use crate::api::AgentReply;
 use crate::api::AttemptResult;
@@ -56,15 +53,10 @@ use crate::api::ScheduledReceipt;
 use crate::api::WriteError;
 use crate::api::storage_error;
 use crate::controllers::agenda::process;
-use crate::groups::agenda::find;
-use crate::groups::group::Group;
 use crate::groups::group::GroupHandle;
-use crate::rpc::CLIENT_DEADLINE;
-use crate::rpc::Request;
+use crate::groups::reading;
 use crate::rpc::agenda::AgendaQuery;
-use crate::rpc::agenda::AgendaRequest;
 use crate::rpc::agenda::QueryResult;
-use crate::rpc::agenda::ReadAgenda;
 
 const SUPERSEDED: JobError = ExecuteError::Rejected(JobRejection::Superseded);
 const NOT_FOUND: JobError = ExecuteError::Rejected(JobRejection::NotFound);
@@ -506,48 +498,7 @@ impl Node {
         consistency: Consistency,
         what: AgendaQuery,
     ) -> Result<QueryResult, ReadError> {
-        let group = self.group(channel);
-        if let Some(replica) = group.caught_up_locally(consistency).await? {
-            return find(&replica, &what);
-        }
-        let request = AgendaRequest::new(channel.group, consistency, what);
-        let deadline = self.deadline();
-        let mut turn = 0;
-        loop {
-            if let Some(found) = self
-                .ask(GroupId(channel.group), &group, &request, turn)
-                .await
-            {
-                return found;
-            }
-            if Instant::now() >= deadline {
-                return Err(ReadError::NoLeader);
-            }
-            turn += 1;
-            pause(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Sends the request to one replica. Returns `None` if the caller should try another.
-    async fn ask(
-        &self,
-        id: GroupId,
-        group: &Group,
-        request: &AgendaRequest,
-        turn: usize,
-    ) -> Option<Result<QueryResult, ReadError>> {
-        let peer = self.ctx().peer(group.up(turn)?)?;
-        match ReadAgenda::call(&peer, request, CLIENT_DEADLINE)
-            .await
-            .ok()?
-        {
-            Ok(found) => Some(Ok(found)),
-            Err(ReadError::NotFound) => Some(Err(ReadError::NotFound)),
-            Err(error) => {
-                tracing::debug!(group = id.0, node = peer.node(), %error, "a read failed on another node");
-                None
-            }
-        }
+        reading::agenda(self.groups(), &self.group(channel), &what, consistency).await
     }
 }
 

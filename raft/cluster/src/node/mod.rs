@@ -62,7 +62,6 @@ use crate::groups::group::GroupHandle;
 use crate::node::services::Services;
 use crate::witness;
 use crate::witness::ChannelEra;
-use reads::HeadsSeen;
 use state_hash::StateHashes;
 
 pub use marks::MarkCursor;
@@ -81,7 +80,6 @@ pub struct Node(Arc<Inner>);
 
 struct Inner {
     services: Arc<Services>,
-    heads_seen: HeadsSeen,
     hashes: StateHashes,
 }
 

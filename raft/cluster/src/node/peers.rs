@@ -81,6 +81,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(rpc::replica::FallBack, serve::status::fall_back)
         .task(serve::votes::FastVote, serve::votes::fast_vote)
         .task(rpc::agenda::ReadAgenda, serve::reads::agenda)
+        .task(rpc::agenda::ReadBoundedAgenda, serve::reads::bounded_agenda)
         .inline(news::ReportRecovery, links::serve_recovery)
         .blocking(witness::wire::Introduce, witness::Witness::serve_introduction)
         .inline(witness::wire::ReportDisks, witness::Witness::receive_report)

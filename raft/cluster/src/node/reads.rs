@@ -1,23 +1,16 @@
 //! Reads the directory and messages, and subscribes to new messages.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use accord_machine::Extent;
 use accord_machine::Pos;
 use accord_machine::directory;
-use accord_runtime::lock::lock;
-use accord_runtime::pause;
 use accord_runtime::vital;
-use accord_storage::GroupId;
-use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::Node;
-use super::POLL_INTERVAL;
 use crate::api::Attachment;
 use crate::api::Channel;
 use crate::api::Consistency;
@@ -33,48 +26,14 @@ use crate::fair::PoolUsage;
 use crate::fair::Share;
 use crate::groups::Groups;
 use crate::groups::disk_space;
-use crate::groups::group::Group;
 use crate::groups::group::GroupHandle;
-use crate::groups::group::Replica;
-use crate::groups::history;
 use crate::groups::history::Answer;
 use crate::groups::history::ReadMemory;
-use crate::groups::holding;
+use crate::groups::reading;
 use crate::groups::unopened_head;
-use crate::rpc::query::QueryRequest;
-use crate::witness::ChannelEra;
 
-/// The minimum number of attempts at a remote read, on different replicas, even past the deadline.
-const REMOTE_TRIES_MAX: usize = 3;
 /// The wait for the leader to confirm a head, where a stale head is better than an error.
 const CONFIRM_WAIT: Duration = Duration::from_secs(2);
-
-/// The highest head that this node has returned from a remote replica, for each channel read that way.
-/// Entries last as long as the process, because reads through one node must be monotonic within an era,
-/// however long the channel hibernates.
-#[derive(Default)]
-pub(super) struct HeadsSeen(Mutex<BTreeMap<GroupId, (ChannelEra, Pos)>>);
-
-impl HeadsSeen {
-    fn of(&self, group: GroupId, era: ChannelEra) -> Pos {
-        let heads = lock(&self.0);
-        let seen = heads.get(&group).filter(|seen| seen.0 == era);
-        seen.map_or(Pos::default(), |seen| seen.1)
-    }
-
-    fn record(&self, group: GroupId, era: ChannelEra, head: Pos) {
-        let mut heads = lock(&self.0);
-        let seen = heads.entry(group).or_insert((era, head));
-        *seen = (
-            era,
-            if seen.0 == era {
-                head.max(seen.1)
-            } else {
-                head
-            },
-        );
-    }
-}
 
 impl Node {
     /// Lists servers in order of creation.
@@ -240,24 +199,13 @@ impl Node {
         query: &Query,
         reader: Option<&str>,
         consistency: Consistency,
-        mut memory: Option<&mut Permit>,
+        memory: Option<&mut Permit>,
     ) -> Result<Answer, ReadError> {
-        let (group, pools) = (self.group(channel), &self.groups().reads);
+        let group = self.group(channel);
         if self.groups().is_opening_overloaded(&group) {
             return Err(ReadError::Busy);
         }
-        if let Some(replica) = self.local_replica(&group, consistency).await? {
-            let least = self.least_head(&group, consistency);
-            let found =
-                history::answer(pools, &replica, query, reader, memory.as_deref_mut()).await;
-            match found.map_err(|error| self.groups().explain(group.id, error)) {
-                Ok(Answer::Found(found)) if found.extent.pos < least => {}
-                Err(ReadError::Damaged) => {}
-                found => return found,
-            }
-        }
-        let found = self.read_remote(&group, channel, query.clone(), reader, consistency);
-        Ok(Answer::within(memory, found.await?))
+        reading::history(self.groups(), &group, query, reader, consistency, memory).await
     }
 
     /// Returns the channel's head.
@@ -281,147 +229,7 @@ impl Node {
         channel: &Arc<Channel>,
         consistency: Consistency,
     ) -> Result<Extent, ReadError> {
-        let group = self.group(channel);
-        if group.can_serve_locally()
-            && let Some(extent) = unopened_head::of(self.groups(), &group).await
-        {
-            return Ok(extent);
-        }
-        if let Some(replica) = self.local_replica(&group, consistency).await? {
-            let extent = history::answer_now(&replica, &Query::Extent, None)?.extent;
-            if extent.pos >= self.least_head(&group, consistency) {
-                return Ok(extent);
-            }
-        }
-        let found = self
-            .read_remote(&group, channel, Query::Extent, None, consistency)
-            .await?;
-        Ok(found.extent)
-    }
-
-    /// Returns the local replica once it satisfies `consistency`, or `None` if another replica must serve the read.
-    async fn local_replica(
-        &self,
-        group: &GroupHandle,
-        consistency: Consistency,
-    ) -> Result<Option<Arc<Replica>>, ReadError> {
-        // A replica that has returned to this node may still be applying entries that its predecessor served.
-        if consistency == Consistency::Stale
-            && self.groups().was_released(group.id)
-            && group.can_serve_locally()
-        {
-            // Ignore the error: a stale read needs no majority.
-            let _ = tokio::time::timeout(CONFIRM_WAIT, group.is_caught_up()).await;
-            if group.can_serve_locally() {
-                self.groups().forget_released(group.id);
-            }
-        }
-        group.caught_up_locally(consistency).await
-    }
-
-    /// Returns the head that a local result must reach, because this node has served it from a remote replica.
-    /// Compare it with the result, not with the replica's head, which advances before its rows are written.
-    fn least_head(&self, group: &Group, consistency: Consistency) -> Pos {
-        match consistency {
-            Consistency::Linearizable => Pos::default(),
-            Consistency::Stale => {
-                let era = self.services().witness.channel_era(group.id);
-                self.0.heads_seen.of(group.id, era)
-            }
-        }
-    }
-
-    /// Tries the remote replicas in turn. It rejects a head below any that this node has returned, so that
-    /// reads through one node are monotonic.
-    async fn read_remote(
-        &self,
-        group: &GroupHandle,
-        channel: &Arc<Channel>,
-        query: Query,
-        reader: Option<&str>,
-        consistency: Consistency,
-    ) -> Result<Messages, ReadError> {
-        // The head of a replica that has moved away is unknown, and only a linearizable read is sure to reach it.
-        let store = &self.ctx().store;
-        let is_leaving = group
-            .placement()
-            .is_some_and(|it| it.has_moved && !it.voters.contains(&self.id()))
-            && holding::has_replica(store, group.id).unwrap_or(true);
-        let has_left = is_leaving || self.groups().was_released(group.id);
-        let request = QueryRequest {
-            group: channel.group,
-            is_linearizable: consistency == Consistency::Linearizable || has_left,
-            query,
-            reader: reader.map(str::to_owned),
-        };
-        let deadline = self.deadline();
-        // The local replica may have served reads before it fell behind.
-        let own = group.open_replica();
-        let own = own.map_or(Pos::default(), |replica| replica.tap.pos());
-        let era = self.era(channel);
-        let least = self.0.heads_seen.of(group.id, era).max(own);
-        let is_damaged = store.is_damaged(group.id) || store.loss(group.id).is_some();
-        let mut damaged = BTreeSet::from_iter(is_damaged.then(|| self.id()));
-        let mut tries = 0;
-        loop {
-            group.check_exists()?;
-            // A node that is down may be repairing its replica.
-            let has_halted = |node| self.ctx().is_up(node) && self.ctx().has_halted(group.id, node);
-            let is_unreadable = |node| damaged.contains(&node) || has_halted(node);
-            if group
-                .replicas()
-                .is_some_and(|it| it.into_iter().all(is_unreadable))
-            {
-                return Err(ReadError::Damaged);
-            }
-            let up = self
-                .ctx()
-                .readable(group.id, &group.holders().unwrap_or_default());
-            let peer = up
-                .get(tries % up.len().max(1))
-                .and_then(|node| self.ctx().peer(*node));
-            if peer.is_none()
-                && group.placement().is_some_and(|it| it.voters == [self.id()])
-                && let Some(replica) = group.caught_up_locally(Consistency::Linearizable).await?
-            {
-                // The only replica has moved to this node meanwhile.
-                let reader = request.reader.as_deref();
-                return history::answer_now(&replica, &request.query, reader);
-            }
-            if let Some(peer) = peer {
-                match request.send(&peer).await {
-                    Ok(found) if found.extent.pos < least => {
-                        tracing::debug!(node = peer.node(), "a replica is behind the last read")
-                    }
-                    Ok(found) => {
-                        self.0.heads_seen.record(group.id, era, found.extent.pos);
-                        if has_left {
-                            self.groups().forget_released(group.id);
-                        }
-                        return Ok(found);
-                    }
-                    Err(ReadError::Damaged) => drop(damaged.insert(peer.node())),
-                    Err(error @ (ReadError::NotFound | ReadError::Trimmed { .. })) => {
-                        return Err(error);
-                    }
-                    Err(
-                        error @ (ReadError::NoLeader
-                        | ReadError::Busy
-                        | ReadError::Stopping
-                        | ReadError::Recovering
-                        | ReadError::Storage(_)),
-                    ) => {
-                        tracing::debug!(node = peer.node(), %error, "a read failed on another node")
-                    }
-                }
-            }
-            tries += 1;
-            if tries >= REMOTE_TRIES_MAX && Instant::now() >= deadline {
-                return Err(ReadError::NoLeader);
-            }
-            // Back off, so that retries do not add load to busy replicas.
-            pause(POLL_INTERVAL * (1 << tries.saturating_sub(REMOTE_TRIES_MAX).min(3))).await;
-        }
+        reading::extent(self.groups(), &self.group(channel), consistency).await
     }
 
     /// Starts delivering the channel's messages on this node.

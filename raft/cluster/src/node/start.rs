@@ -21,7 +21,6 @@ use super::Node;
 use super::POLL_INTERVAL;
 use super::health;
 use super::peers::PeerService;
-use super::reads::HeadsSeen;
 use super::state_hash::StateHashes;
 use crate::api::Consistency;
 use crate::api::Delivery;
@@ -90,7 +89,6 @@ impl Node {
         begin(&services);
         Ok(Node(Arc::new(Inner {
             services,
-            heads_seen: HeadsSeen::default(),
             hashes: StateHashes::default(),
         })))
     }

@@ -1,5 +1,7 @@
 //! Reads a replica's jobs and scheduled messages for the API and the executor.
 
+use std::sync::atomic::Ordering;
+
 use accord_machine::channel;
 use accord_machine::channel::JOBS_MAX;
 use accord_machine::channel::JobRow;
@@ -20,6 +22,7 @@ use crate::api::storage_error;
 use crate::groups::group::Replica;
 use crate::groups::history;
 use crate::rpc::agenda::AgendaQuery;
+use crate::rpc::agenda::Bounded;
 use crate::rpc::agenda::QueryResult;
 
 /// The maximum number of items in a page.
@@ -27,11 +30,22 @@ const ITEMS_MAX: usize = 1_000;
 /// A page ends once its texts exceed this many bytes. The caller continues from the returned cursor.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Like [`find`], with the bounds of the applied entries. The query reads no snapshot, so its rows may differ in age.
+pub(super) fn find_bounded(replica: &Replica, what: &AgendaQuery) -> Result<Bounded, ReadError> {
+    let consensus = &replica.consensus;
+    let applied = || consensus.group().applied().map_or(0, |id| id.index + 1);
+    let least = applied();
+    let found = find(replica, what)?;
+    // An entry is computed before its rows are visible. An installed snapshot counts as applied first.
+    let most = applied().max(consensus.computed_next().load(Ordering::Acquire));
+    Ok((found, (least, most)))
+}
+
 /// Runs an agenda query against this replica's applied state.
 ///
 /// # Errors
 /// `Storage` if rows or entries cannot be read.
-pub fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult, ReadError> {
+fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult, ReadError> {
     match what {
         AgendaQuery::Jobs { kind, after, limit } => {
             let is_wanted =

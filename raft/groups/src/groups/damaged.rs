@@ -37,7 +37,6 @@ impl Groups {
         if group.release_replica(&exclusive).await {
             tracing::error!(group = id.0, "a damaged replica has stopped");
             self.record_closed();
-            self.record_released(id);
         }
     }
 }

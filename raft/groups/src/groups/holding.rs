@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::directory::moves;
+use accord_runtime::lock::lock;
 use accord_runtime::pause;
 use accord_storage as storage;
 use accord_storage::GroupId;
@@ -126,7 +127,7 @@ impl Groups {
                 return Ok(());
             }
             self.registry.take_closed_as_leader(id);
-            self.record_released(id);
+            lock(&self.watermarks).record_release(id);
             self.feeds.heads.remove(id);
             self.timers.set_due(id, None);
             let (sender, durable) = oneshot::channel();

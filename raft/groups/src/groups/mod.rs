@@ -19,6 +19,7 @@ pub(crate) mod openings;
 mod position_rounds;
 pub mod positions;
 pub mod previews;
+pub mod reading;
 pub mod readmission;
 pub mod recovery;
 pub mod registry;
@@ -29,6 +30,7 @@ pub mod stored;
 pub mod timers;
 pub mod unopened_head;
 pub mod user_data;
+mod watermarks;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -74,6 +76,7 @@ use crate::witness::Witness;
 use openings::OpeningQueue;
 use position_rounds::PositionRounds;
 use registry::Registry;
+use watermarks::Watermarks;
 
 pub struct Groups {
     this: Weak<Groups>,
@@ -91,8 +94,7 @@ pub struct Groups {
     recently_opened: Mutex<BTreeSet<GroupId>>,
     /// The same for the usage meter, or `None` while it meters no server.
     opened_for_usage: Mutex<Option<BTreeSet<GroupId>>>,
-    /// The groups whose replicas this process has released, and that it has not read linearizably since.
-    released: Mutex<GroupSet>,
+    watermarks: Mutex<Watermarks>,
     /// The groups whose stored heads this process has checked for entries that a crash left unapplied.
     pub(crate) checked_heads: Mutex<GroupSet>,
     lane_resources: LaneResources,
@@ -142,7 +144,7 @@ impl Groups {
             deletions_stopped: watch::Sender::new(deletions),
             recently_opened: Mutex::default(),
             opened_for_usage: Mutex::default(),
-            released: Mutex::default(),
+            watermarks: Mutex::default(),
             checked_heads: Mutex::default(),
             lane_resources: LaneResources::new(&options.memory, sequences),
             openings: OpeningQueue::new(),
@@ -254,20 +256,6 @@ impl Groups {
     pub fn take_opened_for_usage(&self, collects: bool) -> BTreeSet<GroupId> {
         let next = collects.then(BTreeSet::new);
         std::mem::replace(&mut *lock(&self.opened_for_usage), next).unwrap_or_default()
-    }
-
-    fn record_released(&self, id: GroupId) {
-        lock(&self.released).insert(id);
-    }
-
-    /// Whether this node may have served reads from a replica that it has released since. A stale read from another
-    /// replica could then go back in time.
-    pub fn was_released(&self, id: GroupId) -> bool {
-        lock(&self.released).contains(id)
-    }
-
-    pub fn forget_released(&self, id: GroupId) {
-        lock(&self.released).remove(id);
     }
 
     pub fn record_trim(&self) {

@@ -46,6 +46,41 @@ impl Request for ReadAgenda {
     type Response = AgendaResult;
 }
 
+/// Like [`ReadAgenda`], but the response shows how current the replica is.
+pub struct ReadBoundedAgenda;
+
+impl Request for ReadBoundedAgenda {
+    const KIND: u8 = 68;
+    const LEVEL: u32 = 12;
+    type Body = <ReadAgenda as Request>::Body;
+    type Response = BoundedResult;
+}
+
+/// A result, with the least and the most entries that the replica had applied during the read.
+pub type Bounded = (QueryResult, (u64, u64));
+
+/// The two bounds in eight bytes each, little-endian, and then an [`AgendaResult`].
+pub struct BoundedResult;
+
+impl Format for BoundedResult {
+    type Value = Result<Bounded, ReadError>;
+
+    fn encode(result: &Self::Value) -> Bytes {
+        let (least, most) = result.as_ref().map_or((0, 0), |(_, bounds)| *bounds);
+        let found = encode_response(result.clone().map(|(found, _)| found));
+        [&least.to_le_bytes()[..], &most.to_le_bytes(), &found]
+            .concat()
+            .into()
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self::Value, Rejection> {
+        let (least, rest) = bytes.split_first_chunk().ok_or("expected a number")?;
+        let (most, rest) = rest.split_first_chunk().ok_or("expected a number")?;
+        let bounds = (u64::from_le_bytes(*least), u64::from_le_bytes(*most));
+        Ok(decode_response(rest).map(|found| (found, bounds)))
+    }
+}
+
 pub struct AgendaResult;
 
 impl Format for AgendaResult {
@@ -385,6 +420,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_bounded_result_keeps_its_bytes() {
+        let result = Ok((QueryResult::Checked(true), (7, 0x0109)));
+        let bytes = BoundedResult::encode(&result);
+        assert_eq!(
+            bytes[..],
+            [7, 0, 0, 0, 0, 0, 0, 0, 9, 1, 0, 0, 0, 0, 0, 0, 5, 1]
+        );
+        assert!(BoundedResult::decode(bytes.slice(..15)).is_err());
+        assert_eq!(BoundedResult::decode(bytes), Ok(result));
+        let failed = BoundedResult::encode(&Err(ReadError::Damaged));
+        assert_eq!(BoundedResult::decode(failed), Ok(Err(ReadError::Damaged)));
+    }
 
     #[test]
     fn requests_and_answers_survive_the_wire() {

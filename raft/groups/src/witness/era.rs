@@ -64,7 +64,7 @@ pub(crate) fn outvoted(ours: Era, claims: &[Era], nodes: usize) -> Option<EraCon
 
 /// Identifies one history of a channel. The value is equal on all nodes, and changes whenever a recovery may
 /// have reused the channel's sequence numbers. Its text form is opaque and consists of `0-9`, `a-f` and `-`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChannelEra {
     cluster: Era,
     /// The time and the node of the channel's latest repair.

@@ -28,7 +28,6 @@ use futures_util::future::join_all;
 use futures_util::stream;
 
 use super::CONCURRENCY_MAX;
-use super::inspect;
 use crate::api::Channel;
 use crate::api::ReadError;
 use crate::api::storage_error;

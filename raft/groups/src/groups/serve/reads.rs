@@ -21,6 +21,7 @@ use crate::groups::history::Answer;
 use crate::groups::history::ReadMemory;
 use crate::groups::unopened_head;
 use crate::rpc::agenda::AgendaRequest;
+use crate::rpc::agenda::Bounded;
 use crate::rpc::agenda::QueryResult;
 use crate::rpc::messages::ReadRequest;
 use crate::rpc::query::QueryRequest;
@@ -54,17 +55,28 @@ pub async fn messages(
     query(groups, from, request).await
 }
 
-pub async fn agenda(
+pub async fn bounded_agenda(
     groups: Arc<Groups>,
     _: NodeId,
     request: AgendaRequest,
-) -> Result<Result<QueryResult, ReadError>, Rejection> {
+) -> Result<Result<Bounded, ReadError>, Rejection> {
+    let id = GroupId(request.group);
     let found = async {
-        let (group, _) = open_for_read(&groups, GroupId(request.group)).await?;
+        let (group, _) = open_for_read(&groups, id).await?;
         let replica = group.caught_up(request.consistency()).await?;
-        agenda::find(&replica, &request.what)
+        agenda::find_bounded(&replica, &request.what)
     };
-    Ok(found.await)
+    Ok(found.await.map_err(|error| groups.explain(id, error)))
+}
+
+/// Serves a peer of an earlier version.
+pub async fn agenda(
+    groups: Arc<Groups>,
+    from: NodeId,
+    request: AgendaRequest,
+) -> Result<Result<QueryResult, ReadError>, Rejection> {
+    let found = bounded_agenda(groups, from, request).await?;
+    Ok(found.map(|(found, _)| found))
 }
 
 async fn answer(
