@@ -19,15 +19,18 @@ pub(crate) mod openings;
 mod position_rounds;
 pub mod positions;
 pub mod previews;
+pub mod reading;
 pub mod readmission;
 pub mod recovery;
 pub mod registry;
 pub mod search;
 pub mod serve;
 pub mod sources;
+pub mod stored;
 pub mod timers;
 pub mod unopened_head;
 pub mod user_data;
+mod watermarks;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,6 +46,7 @@ use accord_machine::directory::deletion;
 use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_storage::GroupSet;
+use accord_storage::Snapshot;
 use futures_util::FutureExt;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
@@ -67,10 +71,12 @@ use crate::groups::group::sequence::Sequences;
 use crate::groups::history::ReadPools;
 use crate::groups::timers::Timers;
 use crate::health::recovery::Recovery;
+use crate::health::status::ReplicaStatus;
 use crate::witness::Witness;
 use openings::OpeningQueue;
 use position_rounds::PositionRounds;
 use registry::Registry;
+use watermarks::Watermarks;
 
 pub struct Groups {
     this: Weak<Groups>,
@@ -88,8 +94,7 @@ pub struct Groups {
     recently_opened: Mutex<BTreeSet<GroupId>>,
     /// The same for the usage meter, or `None` while it meters no server.
     opened_for_usage: Mutex<Option<BTreeSet<GroupId>>>,
-    /// The groups whose replicas this process has released, and that it has not read linearizably since.
-    released: Mutex<GroupSet>,
+    watermarks: Mutex<Watermarks>,
     /// The groups whose stored heads this process has checked for entries that a crash left unapplied.
     pub(crate) checked_heads: Mutex<GroupSet>,
     lane_resources: LaneResources,
@@ -139,7 +144,7 @@ impl Groups {
             deletions_stopped: watch::Sender::new(deletions),
             recently_opened: Mutex::default(),
             opened_for_usage: Mutex::default(),
-            released: Mutex::default(),
+            watermarks: Mutex::default(),
             checked_heads: Mutex::default(),
             lane_resources: LaneResources::new(&options.memory, sequences),
             openings: OpeningQueue::new(),
@@ -215,9 +220,17 @@ impl Groups {
             && self.openings.is_overloaded(group.share())
     }
 
-    /// Whether the replica, open or closed, lost its state and has not recovered yet.
-    pub fn lacks_state(&self, id: GroupId) -> bool {
-        self.recovery.may_have_lost_state(id)
+    /// See [`Recovery::status_on_disk`].
+    pub fn status_on_disk(&self, id: GroupId) -> ReplicaStatus {
+        self.recovery.status_on_disk(id)
+    }
+
+    /// Returns a snapshot of a local replica, which may be closed, or `None` unless it is [whole](stored).
+    ///
+    /// # Errors
+    /// If the store cannot be read.
+    pub fn whole_replica(&self, id: GroupId) -> Result<Option<Snapshot>, ReadError> {
+        stored::whole(&self.ctx, &self.recovery, id)
     }
 
     /// Returns the usage of the pools that this crate owns, by name.
@@ -243,20 +256,6 @@ impl Groups {
     pub fn take_opened_for_usage(&self, collects: bool) -> BTreeSet<GroupId> {
         let next = collects.then(BTreeSet::new);
         std::mem::replace(&mut *lock(&self.opened_for_usage), next).unwrap_or_default()
-    }
-
-    fn record_released(&self, id: GroupId) {
-        lock(&self.released).insert(id);
-    }
-
-    /// Whether this node may have served reads from a replica that it has released since. A stale read from another
-    /// replica could then go back in time.
-    pub fn was_released(&self, id: GroupId) -> bool {
-        lock(&self.released).contains(id)
-    }
-
-    pub fn forget_released(&self, id: GroupId) {
-        lock(&self.released).remove(id);
     }
 
     pub fn record_trim(&self) {
@@ -304,12 +303,8 @@ impl Host for Groups {
         self.elections.leader_refused(group);
     }
 
-    fn may_have_lost_state(&self, group: GroupId) -> bool {
-        self.recovery.may_affect(group)
-    }
-
-    fn is_set_aside(&self, group: GroupId) -> bool {
-        self.recovery.is_set_aside(group)
+    fn status_with_mark(&self, group: GroupId, is_marked: bool) -> ReplicaStatus {
+        self.recovery.status_with_mark(group, is_marked)
     }
 
     fn record(&self, group: GroupId) -> Option<Arc<Channel>> {
