@@ -175,10 +175,12 @@ impl Damage {
     }
 
     fn halt(&self, id: GroupId) -> bool {
-        self.inspect(|state| state.damaged.contains(&id)) && {
-            self.change(|state| state.halted.insert(id));
-            true
-        }
+        // A scrub may clear the damage between the two checks.
+        self.inspect(|state| state.damaged.contains(&id))
+            && self.change(|state| {
+                state.halted.extend(state.damaged.get(&id));
+                state.halted.contains(&id)
+            })
     }
 }
 

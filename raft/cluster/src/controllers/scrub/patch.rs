@@ -37,8 +37,8 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(200);
 pub(crate) struct ReadExcerpt;
 
 impl Request for ReadExcerpt {
-    const KIND: u8 = 68;
-    const LEVEL: u32 = super::LEVEL;
+    const KIND: u8 = 69;
+    const LEVEL: u32 = 12;
     type Body = Bincode<(u64, Wanted), QUESTION_BYTES_MAX>;
     type Response = Bincode<Option<Excerpt>, EXCERPT_BYTES_MAX>;
 }
@@ -51,7 +51,8 @@ impl Scrub {
     ) -> Result<Option<Excerpt>, Rejection> {
         let read = blocking(move || {
             let (store, id) = (&self.ctx.store, GroupId(id));
-            if self.recovery.may_have_lost_state(id) || store.damage().malformed.contains(&id) {
+            let status = self.recovery.status_on_disk(id);
+            if status.lacks_state() || store.damage().malformed.contains(&id) {
                 return Ok(None);
             }
             let excerpt = store.snapshot(id).and_then(|it| it.excerpt(wanted));
