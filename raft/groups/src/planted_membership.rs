@@ -18,6 +18,8 @@ pub enum Bug {
     ForgottenSleepers,
     /// A node restarts for a repair without the safety check.
     UnsafeRestart,
+    /// A repair discards a replica without looking for an intact one.
+    DiscardedLastCopy,
 }
 
 thread_local! {

@@ -56,7 +56,7 @@ fn a_repair_waits_for_a_node_that_is_away() {
 }
 
 fn repair_beside_an_absence(bug: Option<Bug>) -> Result<(), String> {
-    let (mut world, groups) = three_nodes()?;
+    let (mut world, groups) = three_nodes(3)?;
     accord_raft::sim::plant(bug);
     world.crash(3, Loss::Unsynced);
     world.pass(NOTICED_MS)?;
@@ -70,8 +70,25 @@ fn repair_beside_an_absence(bug: Option<Bug>) -> Result<(), String> {
 }
 
 #[test]
+fn a_repair_keeps_the_only_copy_of_a_channel() {
+    assert_eq!(repair_the_only_copy(None), Ok(()));
+    let caught = repair_the_only_copy(Some(Bug::DiscardedLastCopy)).unwrap_err();
+    assert!(caught.contains("discards the last copy"), "{caught}");
+}
+
+fn repair_the_only_copy(bug: Option<Bug>) -> Result<(), String> {
+    let (mut world, groups) = three_nodes(1)?;
+    accord_raft::sim::plant(bug);
+    let holders = world.common.checker.borrow().replicas(groups[0]);
+    for node in holders {
+        damage(&world, node, groups[0], false);
+    }
+    world.pass(4 * PATIENT_MS)
+}
+
+#[test]
 fn a_directory_that_is_damaged_on_every_node_stays_in_use() -> Result<(), String> {
-    let (mut world, _) = three_nodes()?;
+    let (mut world, _) = three_nodes(3)?;
     (1..=3).for_each(|node| damage(&world, node, 0, false));
     world.pass(PATIENT_MS)?;
     assert_eq!(world.common.repairs.borrow().restarts, 0);
@@ -80,7 +97,7 @@ fn a_directory_that_is_damaged_on_every_node_stays_in_use() -> Result<(), String
 
 #[test]
 fn two_nodes_whose_halted_replicas_need_each_other_are_both_repaired() -> Result<(), String> {
-    let (mut world, groups) = three_nodes()?;
+    let (mut world, groups) = three_nodes(3)?;
     damage(&world, 1, groups[0], true);
     damage(&world, 2, groups[1], true);
     verify(&mut world, WAIT_MS_MAX)?;
@@ -88,10 +105,10 @@ fn two_nodes_whose_halted_replicas_need_each_other_are_both_repaired() -> Result
 }
 
 /// Returns a cluster that serves, and its channels' groups.
-fn three_nodes() -> Result<(World, Vec<u64>), String> {
+fn three_nodes(replication: usize) -> Result<(World, Vec<u64>), String> {
     let mut world = World::new(Shape {
         has_damage: true,
-        ..calm_shape(1, 3, 3, 0)
+        ..calm_shape(1, 3, replication, 0)
     });
     world.acknowledge(20, WAIT_MS_MAX)?;
     let groups = Vec::from_iter(world.common.channels.borrow().iter().map(|it| it.group));

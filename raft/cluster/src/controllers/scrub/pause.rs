@@ -31,6 +31,8 @@ use crate::controllers::disk_space::sockets;
 use crate::controllers::runner;
 use crate::controllers::runner::Controller;
 use crate::controllers::runner::Next;
+#[cfg(feature = "sim")]
+use crate::planted_membership::{Bug, is_planted};
 
 /// The time for which more damage is collected, so that one restart repairs it all.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -146,7 +148,7 @@ impl Pauses {
     async fn is_safe(&mut self, damage: &DamageReport) -> Result<bool, ReadError> {
         let (scrub, ctx) = (&self.scrub, &self.scrub.ctx);
         #[cfg(feature = "sim")]
-        if crate::planted_membership::is_planted(crate::planted_membership::Bug::UnsafeRestart) {
+        if is_planted(Bug::UnsafeRestart) {
             return Ok(true);
         }
         // Waiting saves nothing if this node has stopped serving, or is about to.
@@ -358,6 +360,10 @@ impl Scrub {
         self: &Arc<Self>,
         groups: BTreeSet<GroupId>,
     ) -> Result<BTreeSet<GroupId>, ReadError> {
+        #[cfg(feature = "sim")]
+        if is_planted(Bug::DiscardedLastCopy) {
+            return Ok(BTreeSet::new());
+        }
         let scrub = Arc::clone(self);
         let located = blocking(move || {
             let located = groups
