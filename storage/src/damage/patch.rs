@@ -173,8 +173,10 @@ fn plan(
             mem.hard.meta.purged = Some(purged);
             steps.push(mark_rewritten(shared.id, purged.index));
         }
-        // The source may still have text that this replica has erased.
-        steps.push(shared.core.erasure.review(shared.id, &span));
+        // Either replica may still have text that the other has erased.
+        let (tasks, from) = (&shared.core.erasure, run.keys.start.clone());
+        steps.push(tasks.review(shared.id, &span));
+        steps.push(tasks.stale(shared.id, Family::Log, from, end.clone()));
     }
     Some((end, steps))
 }

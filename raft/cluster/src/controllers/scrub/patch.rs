@@ -27,7 +27,7 @@ const QUESTION_BYTES_MAX: usize = 16 << 10;
 const EXCERPT_BYTES_MAX: usize = 16 << 20;
 const DEADLINE: Duration = Duration::from_secs(30);
 /// The time after which other repairs get their turn. The next attempt continues with the rest of a hole.
-const TURN_MAX: Duration = Duration::from_secs(60);
+const TURN_MAX: Duration = Duration::from_secs(15);
 /// The number of times that all replicas are asked for the same data. In a busy group, their positions often differ.
 const ROUNDS_MAX: usize = 5;
 /// The time that this replica gets to reach the position of a source.
@@ -61,7 +61,7 @@ impl Scrub {
         read.await.map_err(Rejection::of)
     }
 
-    /// Returns whether a hole in one of `groups` has been filled completely.
+    /// Returns whether a hole in one of `groups` has been filled, or was shrinking when the turn ended.
     pub(super) async fn patch(self: &Arc<Self>, groups: &BTreeSet<GroupId>) -> bool {
         let (store, groups) = (self.ctx.store.clone(), Vec::from_iter(groups.clone()));
         let holes = blocking(move || store.holes(&groups).map_err(storage_error)).await;
@@ -95,9 +95,12 @@ impl Scrub {
         // This replica is a source too, because a hole includes the readable keys on both sides.
         let mut sources = self.possible_voters(id)?;
         sources.retain(|it| *it == node || self.ctx.is_up(*it));
-        let mut failures = 0;
+        let (mut failures, mut has_shrunk) = (0, false);
         while !hole.is_empty() {
-            if failures >= ROUNDS_MAX * sources.len() || Instant::now() >= until {
+            if Instant::now() >= until {
+                return has_shrunk.then_some(()).ok_or(ReadError::Busy);
+            }
+            if failures >= ROUNDS_MAX * sources.len() {
                 return Err(ReadError::Damaged);
             }
             let excerpt = self.fetch_excerpt(sources[0], &hole).await?;
@@ -109,7 +112,7 @@ impl Scrub {
                 failures += 1;
                 sources.rotate_left(1);
             } else {
-                (hole, failures) = (rest, 0);
+                (hole, failures, has_shrunk) = (rest, 0, true);
             }
         }
         Ok(())
@@ -144,10 +147,12 @@ impl Scrub {
 /// Tries to meet the conditions of a patch, which the store checks.
 async fn prepare(replica: &Replica, excerpt: &Excerpt) {
     let applied = || replica.consensus.group().applied().map(|it| it.index);
-    if applied() < Some(excerpt.applied()) {
+    let is_behind = || applied() < Some(excerpt.applied());
+    if is_behind() {
+        replica.consensus.settle();
         pause(CATCH_UP_TIME).await;
     }
-    if let Some(index) = excerpt.last_rewritten().filter(|it| Some(*it) <= applied()) {
+    if let Some(index) = excerpt.last_rewritten().filter(|_| !is_behind()) {
         replica.consensus.purge_through(index).await;
     }
 }

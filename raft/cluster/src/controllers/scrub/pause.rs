@@ -258,7 +258,8 @@ impl Controller for Pauses {
         }
         let affected = self.assessed.values().flatten().chain(&damage.malformed);
         let kept = scrub.without_copy(affected.copied().collect()).await?;
-        if !kept.is_empty() && scrub.patch(&kept).await {
+        // Patching takes time, in which the damage may change.
+        if !kept.is_empty() && (scrub.patch(&kept).await || store.damage() != damage) {
             self.reassess_at = Some(Instant::now());
             return Ok(Next::after(Self::PAUSE));
         }
