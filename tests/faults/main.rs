@@ -237,7 +237,7 @@ fn workers_through_failovers_moves_and_restores() {
         assert!(operations[name].ok > 0, "{operations:?}");
     }
     let mut restored = episode.history.restores.iter().flat_map(|it| &it.result);
-    assert!(restored.any(|contents| contents.accepts_old_lease.is_some()));
+    assert!(restored.any(|contents| contents.old_lease.is_some()));
 }
 
 /// Channels hibernate with a backlog, lose their leaders, and move. Two of the five nodes have no replica of a channel.

@@ -252,14 +252,14 @@ fn a_new_cluster_starts_at_the_highest_feature_level() {
         let cluster = own_cluster(3).await;
         for api in cluster.apis(&cluster.ids()) {
             let overview: Value = api.get("/api/cluster").await.unwrap().json().unwrap();
-            assert_eq!(overview["feature_level"], 11);
+            assert_eq!(overview["feature_level"], 12);
         }
         // There is no upgrade to finalize, so this needs no other node.
         cluster.kill(3).unwrap();
         let (api, nothing) = (cluster.api(1), json!({}));
         let answer = api.post_json("/api/cluster/upgrade", &nothing, &[]).await;
         let answer: Value = answer.unwrap().json().unwrap();
-        assert_eq!(answer["feature_level"], 11);
+        assert_eq!(answer["feature_level"], 12);
     });
 }
 

@@ -16,7 +16,7 @@ use crate::rejoin::{assert_rejoined, ended_with, said, wait_equal, wait_log};
 use crate::support::{SOON, options, own_cluster, rich, run, started};
 use crate::writer::{fill, read_whole, wait_caught_up};
 
-async fn cluster_of(nodes: u64, replication: u64) -> Cluster {
+pub async fn cluster_of(nodes: u64, replication: u64) -> Cluster {
     started(ClusterOptions {
         replication,
         ..options(nodes)
@@ -24,14 +24,14 @@ async fn cluster_of(nodes: u64, replication: u64) -> Cluster {
     .await
 }
 
-fn lose_disks(cluster: &Cluster, nodes: &[u64]) {
+pub fn lose_disks(cluster: &Cluster, nodes: &[u64]) {
     for node in nodes {
         cluster.kill(*node).unwrap();
         fs::remove_dir_all(cluster.data_dir(*node)).unwrap();
     }
 }
 
-fn rejoin_and_start(cluster: &Cluster, nodes: &[u64]) {
+pub fn rejoin_and_start(cluster: &Cluster, nodes: &[u64]) {
     for node in nodes {
         assert_rejoined(cluster, *node);
         cluster.start_node(*node).unwrap();
@@ -40,7 +40,7 @@ fn rejoin_and_start(cluster: &Cluster, nodes: &[u64]) {
 
 /// Returns what the command printed.
 #[track_caller]
-fn assert_done(output: &Output) -> String {
+pub fn assert_done(output: &Output) -> String {
     assert!(output.status.success(), "{}", said(output));
     said(output)
 }

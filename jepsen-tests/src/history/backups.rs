@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::Nanos;
 use super::changes::{Message, Pos};
 use super::state::State;
+use super::workers::RestoredLease;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
@@ -89,9 +90,9 @@ pub struct Contents {
     pub objects: BTreeMap<String, Value>,
     /// By id.
     pub channels: BTreeMap<String, ChannelContents>,
-    /// Whether a restored cluster accepted a lease that the original had issued. None if it had no such job.
+    /// Tried only in a restored cluster, after everything else.
     #[serde(default)]
-    pub accepts_old_lease: Option<bool>,
+    pub old_lease: Option<RestoredLease>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

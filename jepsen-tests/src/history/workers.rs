@@ -170,6 +170,14 @@ pub enum JobState {
     Cancelled,
 }
 
+/// The fate of a lease that the original cluster had issued for a job that is unfinished in a restored one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoredLease {
+    pub is_accepted: bool,
+    /// Whether a worker got the job again after the resume, long before the old lease's end.
+    pub is_job_claimed: bool,
+}
+
 impl Action {
     pub fn checkpoint(&self) -> Option<&str> {
         match self {

@@ -400,7 +400,7 @@ fn correct() -> History {
     let early = Contents {
         objects: [("renamed".into(), json!({"name": "first"}))].into(),
         channels: early.map(|(id, it)| (id.into(), it)).into(),
-        accepts_old_lease: None,
+        old_lease: None,
     };
     let sources = [
         (Source::Backup(2), early),
@@ -461,7 +461,7 @@ fn late(appends: u64) -> Contents {
     Contents {
         objects: objects.map(|(id, it)| (id.into(), it)).into(),
         channels: channels.map(|(id, it)| (id.into(), it)).into(),
-        accepts_old_lease: None,
+        old_lease: None,
     }
 }
 

@@ -6,7 +6,7 @@ use accord_jepsen::history::backups::{Contents, Gaps, Restore, Source};
 use accord_jepsen::history::changes::{Change, Message, Pos};
 use accord_jepsen::history::workers::{
     Action, Command, Entry, Final, Intervention, InterventionKind, Job, JobState, Lease, Outcome,
-    Step, answer_to,
+    RestoredLease, Step, answer_to,
 };
 use accord_jepsen::history::{History, jsonl};
 
@@ -26,7 +26,7 @@ struct Run {
     read: &'static str,
     /// The follower's copy of the first answer, if it differs.
     followed: Option<&'static str>,
-    accepts_old_lease: bool,
+    old_lease: RestoredLease,
 }
 
 /// A description, a change to the correct run, and the properties that it violates.
@@ -130,7 +130,12 @@ const CASES: &[Case] = &[
     ),
     (
         "a lease after a restore",
-        |run| run.accepts_old_lease = true,
+        |run| run.old_lease.is_accepted = true,
+        &[P45],
+    ),
+    (
+        "a job that a restore leaves leased",
+        |run| run.old_lease.is_job_claimed = false,
         &[P45],
     ),
     (
@@ -221,7 +226,10 @@ fn correct() -> Run {
         answers: vec![answer("[c][d]")],
         read: "[c]",
         followed: None,
-        accepts_old_lease: false,
+        old_lease: RestoredLease {
+            is_accepted: false,
+            is_job_claimed: true,
+        },
     }
 }
 
@@ -319,7 +327,7 @@ impl Run {
             source: Source::Backup(1),
             nodes: 1,
             result: Ok(Contents {
-                accepts_old_lease: Some(self.accepts_old_lease),
+                old_lease: Some(self.old_lease),
                 ..Contents::default()
             }),
         };

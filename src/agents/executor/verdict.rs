@@ -30,7 +30,7 @@ pub(super) fn of(
     let has_waited = job.work.as_deref().is_some_and(|it| it.waits > 0);
     let is_cancelled = node.is_banned(job.agent.as_str(), channel)?
         || has_waited && node.is_banned(&job.username, channel)?
-        || node.has_removal_ended(channel.server, job)?;
+        || node.has_removal_ended(channel, job)?;
     Ok(match is_cancelled {
         true => Verdict::Cancel,
         false => of_permitted(node, job, agent),

@@ -5,6 +5,7 @@ mod builtin;
 mod changes;
 mod context;
 mod dialects;
+mod eras;
 mod failover;
 mod failures;
 mod later;

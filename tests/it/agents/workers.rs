@@ -11,7 +11,7 @@ use crate::erasure::{request_erasure, text, wait_erased, wait_for_files};
 use crate::support::{NOBODY, SOON, assert_problem, options, rich, run, started};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const HOUR_MS: u64 = 3_600_000;
 
 /// A claimed job.
 pub struct Held {
@@ -100,7 +100,7 @@ async fn cluster(nodes: u64, agents: &str) -> Cluster {
 }
 
 /// Returns a channel whose server has the worker `bot`, and the agent's path.
-async fn room_with_bot(cluster: &Cluster, mut definition: Value) -> (Room, String) {
+pub(super) async fn room_with_bot(cluster: &Cluster, mut definition: Value) -> (Room, String) {
     let api = cluster.api(1);
     let channel = api.new_channel().await.unwrap();
     let agent = format!("/api/servers/{}/agents/bot", channel.server);

@@ -35,8 +35,9 @@ pub(super) fn check(checker: &mut Checker<'_, '_>) {
         }
     }
     for restore in &checker.history.restores {
-        if (restore.result.as_ref()).is_ok_and(|it| it.accepts_old_lease == Some(true)) {
-            let what = format!("the restore of {} accepts an old lease", restore.source);
+        let lease = restore.result.as_ref().ok().and_then(|it| it.old_lease);
+        if let Some(lease) = lease.filter(|it| it.is_accepted || !it.is_job_claimed) {
+            let what = format!("the restore of {} keeps a lease: {lease:?}", restore.source);
             found.push((Property::P45, 0, what));
         }
     }

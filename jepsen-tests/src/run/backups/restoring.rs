@@ -123,7 +123,7 @@ impl BackupClient<'_> {
                 found.posted = Some(Box::pin(post).await?.seq);
             }
         }
-        contents.accepts_old_lease = Box::pin(keeper::probe(self.context, &context)).await?;
+        contents.old_lease = Box::pin(keeper::probe(self.context, &context)).await?;
         Ok(contents)
     }
 

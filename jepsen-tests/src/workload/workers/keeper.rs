@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::worker::Claim;
 use super::{Session, claim_request, is_lease_lost, job_path};
 use crate::client::wire::ChannelRef;
+use crate::history::workers::RestoredLease;
 use crate::workload::changes::requests::Request;
 use crate::workload::context::Context;
 
@@ -21,7 +22,8 @@ const LEASE_MS: u64 = 3_600_000;
 const WAIT_MS: u64 = 2_000;
 /// A claim whose response is lost keeps its job for an hour, so each claim needs a new one.
 const CLAIMS_MAX: u32 = 10;
-const PROBE_WITHIN: Duration = Duration::from_secs(60);
+/// The time for a restored cluster to refuse the lease, and then to offer its job.
+const RESTORED_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub(super) struct KeptLease {
@@ -34,9 +36,7 @@ pub(super) async fn acquire(session: &mut Session, channel: &ChannelRef) {
     for number in 0..CLAIMS_MAX {
         let body = json!({"message": format!("/{AGENT} {number}")});
         session.post(channel, body).await;
-        let request = claim_request(&channel.server, AGENT, WAIT_MS, LEASE_MS);
-        let response = session.expect(&request, &[]).await.result.ok();
-        if let Some(claim) = response.and_then(|it| it.json::<Claim>().ok()) {
+        if let Some(claim) = claim(session, channel).await {
             session.context.workers.kept.get_or_init(|| KeptLease {
                 channel: channel.clone(),
                 job: claim.job,
@@ -47,27 +47,55 @@ pub(super) async fn acquire(session: &mut Session, channel: &ChannelRef) {
     }
 }
 
-/// Returns whether a restored cluster accepts the original's lease, or none if it does not have the job.
-pub async fn probe(original: &Context, restored: &Arc<Context>) -> Result<Option<bool>, String> {
+/// Tries the original's lease in a restored cluster, resumes that cluster, and claims the job again.
+///
+/// Returns none if the restored cluster does not have the job.
+pub async fn probe(
+    original: &Context,
+    restored: &Arc<Context>,
+) -> Result<Option<RestoredLease>, String> {
     let Some(kept) = original.workers.kept.get() else {
         return Ok(None);
     };
-    let session = &mut Session::new(restored, 0);
-    let path = job_path(&kept.channel, &kept.job);
-    let probing = async {
-        let job = Request::get(path.clone());
-        if let Err(failure) = session.settle(&job, None).await.result {
+    let (session, path) = (
+        &mut Session::new(restored, 0),
+        job_path(&kept.channel, &kept.job),
+    );
+    let refusing = async {
+        if let Err(failure) = session
+            .settle(&Request::get(path.clone()), None)
+            .await
+            .result
+        {
             let is_absent = failure.status() == Some(404);
             return is_absent.then_some(None).ok_or(failure);
         }
+        let resume = Request {
+            method: "POST",
+            ..Request::get("/api/cluster/resume".to_owned())
+        };
+        session.settle(&resume, None).await.result?;
         let append = Request::post(format!("{path}/append"), json!({"index": 0, "text": "old"}));
         match session.settle(&append, Some(&kept.secret)).await.result {
             Err(failure) if !is_lease_lost(&failure) => Err(failure),
             result => Ok(Some(result.is_ok())),
         }
     };
-    match timeout(PROBE_WITHIN, Box::pin(probing)).await {
-        Ok(Ok(is_accepted)) => Ok(is_accepted),
-        failure => Err(format!("trying an old lease of {path}: {failure:?}")),
-    }
+    let is_accepted = match timeout(RESTORED_WITHIN, Box::pin(refusing)).await {
+        Ok(Ok(Some(is_accepted))) => is_accepted,
+        Ok(Ok(None)) => return Ok(None),
+        failure => return Err(format!("trying an old lease of {path}: {failure:?}")),
+    };
+    let claiming = async {
+        while (claim(session, &kept.channel).await).is_none_or(|claim| claim.job != kept.job) {}
+    };
+    Ok(Some(RestoredLease {
+        is_accepted,
+        is_job_claimed: timeout(RESTORED_WITHIN, Box::pin(claiming)).await.is_ok(),
+    }))
+}
+
+async fn claim(session: &mut Session, channel: &ChannelRef) -> Option<Claim> {
+    let request = claim_request(&channel.server, AGENT, WAIT_MS, LEASE_MS);
+    session.expect(&request, &[]).await.result.ok()?.json().ok()
 }

@@ -25,6 +25,7 @@ use accord_machine::channel::Retry;
 use accord_machine::channel::Schedule;
 use accord_machine::channel::ScheduleRejection;
 use accord_machine::channel::{ReplyWithState, StateRejection, Transaction};
+use accord_machine::directory::tasks::Fence;
 use accord_machine::names::AgentName;
 use accord_runtime::pause;
 use accord_storage::GroupId;
@@ -355,7 +356,8 @@ impl Node {
         let base = Schedule {
             post,
             due_ms: deliver_at_ms,
-            call: draft.call.as_ref().map(post::call),
+            fence: self.fence(),
+            call: draft.call.as_ref().map(|it| post::call(it, Fence::NONE)),
         };
         let extended = Extended { base, extras };
         let scheduled = if needs_grant && self.feature_level() >= GrantedSchedule::LEVEL {

@@ -84,6 +84,7 @@ pub(super) fn spawn_all(services: &Arc<Services>) {
 
     // The content of channels.
     runner.spawn_when(agenda::run::Agenda::start(groups.clone()));
+    runner.spawn_when(agenda::dead_leases::EndDeadLeases::start(groups.clone()));
     runner.spawn_when(bans::CopyLeftBans::start(directory.clone()));
     runner.spawn_when(removals::FinishRemovals::start(directory.clone()));
     runner.spawn_when(agenda::removed::Cancellations::start(directory.clone()));

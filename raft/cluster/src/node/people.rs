@@ -4,19 +4,24 @@ use std::time::Duration;
 
 use accord_machine::directory;
 use accord_machine::directory::DirectoryOp;
+use accord_machine::directory::FENCES_LEVEL;
 use accord_machine::directory::Object;
 use accord_machine::directory::RemoveFromServer;
 use accord_machine::directory::blocks;
-use accord_machine::directory::cancellations;
 use accord_machine::directory::invites;
 use accord_machine::directory::invites::AcceptRejection;
 use accord_machine::directory::invites::CodeHash;
 use accord_machine::directory::invites::Invite;
 use accord_machine::directory::members::ChannelIds;
 use accord_machine::directory::server_members;
+use accord_machine::directory::tasks::Fence;
+use accord_machine::directory::tasks::Subject;
+use accord_machine::directory::tasks::Task;
+use accord_storage::GroupId;
 use futures_util::future::BoxFuture;
 
 use super::Node;
+use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::ExecuteError;
 use crate::api::ExecuteResult;
@@ -25,6 +30,7 @@ use crate::api::ReadError;
 use crate::api::Server;
 use crate::api::WriteError;
 use crate::api::storage_error;
+use crate::controllers::agenda::cancel;
 
 /// The time for which a removal waits for its cancellations. They go on after it.
 const CANCELLATION_WAIT: Duration = Duration::from_secs(3);
@@ -65,14 +71,32 @@ impl Node {
 
     /// Whether a channel may still have scheduled messages or jobs from before the user's removal.
     pub fn is_cancelling(&self, server: [u8; 16], user: &str) -> Result<bool, ReadError> {
-        cancellations::is_unfinished(&self.ctx().directory_rows(), server, user)
-            .map_err(storage_error)
+        Ok(self.cancellation(server, user)?.is_some())
     }
 
-    /// Whether the removal of its asker has ended a job. See [`cancellations::includes`].
-    pub fn has_removal_ended(&self, server: [u8; 16], job: &Job) -> Result<bool, ReadError> {
+    /// Whether the removal of its asker has ended a job of a local replica.
+    pub fn has_removal_ended(&self, channel: &Channel, job: &Job) -> Result<bool, ReadError> {
+        let Some(task) = self.cancellation(channel.server, &job.username)? else {
+            return Ok(false);
+        };
+        let jobs = cancel::local_jobs(self.groups(), GroupId(channel.group))?;
+        let found = jobs.iter().find(|(seq, _)| *seq == job.seq);
+        let (_, row) = found.ok_or(ReadError::NotFound)?;
+        Ok(task.covers(row.fence, row.created_ms))
+    }
+
+    fn cancellation(&self, server: [u8; 16], user: &str) -> Result<Option<Task>, ReadError> {
         let rows = self.ctx().directory_rows();
-        cancellations::includes(&rows, server, &job.username, job.created_ms).map_err(storage_error)
+        Task::unfinished(&rows, server, Subject::AgendaOf(user)).map_err(storage_error)
+    }
+
+    /// Returns the fence of a new job or scheduled message. If the directory cannot be read, there is none, and removals
+    /// go by the time.
+    pub(super) fn fence(&self) -> Fence {
+        match self.check_level(FENCES_LEVEL) {
+            Ok(()) => Fence::of(&self.ctx().directory_rows()).unwrap_or(Fence::NONE),
+            Err(_) => Fence::NONE,
+        }
     }
 
     /// See [`server_members::has_entered`].

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use accord_machine::channel::{AgentCall, Extended, Post, PostCall, PostRejection, Posted};
+use accord_machine::directory::tasks::Fence;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use uuid::Uuid;
@@ -36,7 +37,8 @@ impl Node {
     pub fn post(&self, channel: &Arc<Channel>, draft: Draft) -> PendingPost {
         let base = post(&draft);
         let extras = draft.extras.as_ref().map(|extras| extras.borrowed());
-        let pending = match (draft.call.as_ref().map(call), extras) {
+        let call = draft.call.as_ref().map(|it| call(it, self.fence()));
+        let pending = match (call, extras) {
             (None, None) => self.submit(channel, &base),
             (None, Some(extras)) => self.submit(channel, &Extended { base, extras }),
             (Some(call), None) => self.submit(channel, &PostCall { post: base, call }),
@@ -107,10 +109,11 @@ pub(super) fn post(draft: &Draft) -> Post<'_> {
     }
 }
 
-pub(super) fn call(call: &api::AgentCall) -> AgentCall<'_> {
+pub(super) fn call(call: &api::AgentCall, fence: Fence) -> AgentCall<'_> {
     AgentCall {
         agent: call.agent.as_str(),
         attempts_max: call.attempts_max,
+        fence,
         is_external: call.is_external,
     }
 }

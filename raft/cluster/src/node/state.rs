@@ -45,7 +45,7 @@ impl Node {
         };
         let message = draft.message.as_ref().map(|draft| TransactionMessage {
             post: post::extended(draft),
-            call: draft.call.as_ref().map(post::call),
+            call: draft.call.as_ref().map(|it| post::call(it, self.fence())),
         });
         let operation = Transact {
             transaction: draft.transaction.clone(),

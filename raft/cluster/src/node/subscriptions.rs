@@ -202,6 +202,9 @@ impl Node {
             caught_up.map_err(|_| WriteError::NoLeader)?;
         }
         if cursor.era != eras(groups, id).channel {
+            // A leader that has outlived a channel's repair would keep the batch until its deadline.
+            self.return_batches(subscription, &[receipt], Some(0), None)
+                .await;
             return Err(EXPIRED);
         }
         let operation = take::acknowledgement(subscription, cursor, receipt.lease, is_expired);

@@ -19,6 +19,7 @@ use accord_machine::directory::WORK_LEVEL;
 use accord_machine::directory::rules::Scope;
 use accord_machine::reply_id;
 use accord_machine::reply_id::Role;
+use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
 use accord_transport::codec;
@@ -44,6 +45,7 @@ use crate::api::ReadError;
 use crate::api::Topic;
 use crate::api::WriteError;
 use crate::controllers::agenda::cancel;
+use crate::controllers::agenda::dead_leases;
 use crate::controllers::agenda::process;
 use crate::groups::Groups;
 use crate::groups::offers;
@@ -248,8 +250,8 @@ impl Node {
         Ok(found.map(|detail| detail.draft).unwrap_or_default())
     }
 
-    /// Cancels the unfinished jobs that have this name in a scope. It waits for a few seconds at most, and misses the
-    /// jobs of channels without a majority.
+    /// Cancels the unfinished jobs that have this name in a scope, after its ban or its agent's deletion. It waits for a
+    /// few seconds at most, and misses the jobs of channels without a majority.
     pub async fn cancel_jobs(&self, scope: Scope, name: &str, of: JobsOf) {
         if self.feature_level() >= WORK_LEVEL {
             let name = name.to_owned();
@@ -275,6 +277,7 @@ impl Node {
             claims: ticket.claims,
             lease: self.lease_hash(channel, job, lease),
             terms,
+            fields: dead_leases::current(self.groups(), GroupId(channel.group)),
             now_ms: self.now_ms().max(ticket.due_ms),
             runner,
             input,

@@ -35,12 +35,13 @@ pub(crate) const FIRST: Levels = Levels {
 /// - Level 10: the directory logs departures from channels.
 /// - Level 11: corrections to appends, retention, imports and the erasure of names. Sessions store results, the
 ///   directory tracks the copies of bans, and busy channels return to the fast path.
+/// - Level 12: jobs and scheduled messages record the directory's position, and leases their era.
 ///
 /// Some level-3 versions do not check the stored level at startup. So a higher level also raises the disk
 /// format version, which they do check (`raft/consensus/src/applier.rs`).
 pub const SUPPORTED_LEVELS: Levels = Levels {
     lowest: 1,
-    highest: 11,
+    highest: 12,
 };
 
 impl Levels {

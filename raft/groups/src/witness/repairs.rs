@@ -31,7 +31,7 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 /// The unique id of a repair. Ids are ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct RepairId {
-    pub(super) at_ms: u64,
+    pub at_ms: u64,
     /// The node on which the command ran.
     pub(super) node: NodeId,
 }
@@ -122,7 +122,7 @@ impl Repairs {
     }
 
     /// Lists the ids of the records on this node, oldest first.
-    pub(super) fn ids(&self) -> Vec<RepairId> {
+    pub fn ids(&self) -> Vec<RepairId> {
         lock(&self.state).records.keys().copied().collect()
     }
 

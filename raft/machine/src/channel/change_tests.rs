@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::client::Client;
 use super::*;
+use crate::directory::tasks::Fence;
 use crate::testing::{Replicas, encode_part_keeping};
 use crate::{Kind, OpResult, Operation, Pos, Response, SessionId, codec};
 
@@ -433,6 +434,7 @@ fn a_user_with_the_name_of_an_agent_is_not_its_author() {
         agent: "ask",
         attempts_max: 1,
         is_external: false,
+        fence: Fence::NONE,
     };
     let job = question.id;
     channel.apply(&[

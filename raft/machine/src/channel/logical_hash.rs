@@ -91,6 +91,7 @@ mod tests {
 
     use super::*;
     use crate::channel::{AgentCall, Ban, Claim, Command, Post, PostCall, Schedule};
+    use crate::directory::tasks::Fence;
     use crate::testing::Replicas;
     use crate::{Batch, Kind, SessionId, digest, encode_part};
 
@@ -112,6 +113,7 @@ mod tests {
             agent: "ask",
             attempts_max: 3,
             is_external: false,
+            fence: Fence::NONE,
         };
         vec![
             Command::Post(Post {
@@ -132,6 +134,7 @@ mod tests {
                 post: post(3, "later"),
                 due_ms: 9_000,
                 call: None,
+                fence: Fence::NONE,
             }),
             Command::Ban(Ban {
                 user: "eve",

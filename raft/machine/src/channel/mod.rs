@@ -68,7 +68,7 @@ use window::PackedKeys;
 pub use agenda::{
     AgendaSummary, AgentCallRow, CHECKPOINT_BYTES_MAX, DRAFT_APPENDS_MAX, JOBS_ENDED_AGE_MS_MAX,
     JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX, JOBS_LIVE_MAX, JOBS_MAX, JOBS_PAUSED_MAX, JobDetail, JobRow,
-    LEASE_MS_MAX, LeaseHash, Outcome, Question, REASON_BYTES_MAX, SCHEDULED_MAX,
+    LEASE_MS_MAX, LeaseFields, LeaseHash, Outcome, Question, REASON_BYTES_MAX, SCHEDULED_MAX,
     STREAM_IDLE_MS_MAX, STREAMS_MAX, ScheduledRow, Stage, Terms, Usage, WAIT_MS_MAX, WAITS_MAX,
     Work, job, job_detail, jobs, next_scheduled_time, scheduled, scheduled_after, scheduled_until,
     stream_deadlines,

@@ -10,6 +10,7 @@ use proptest::prelude::*;
 
 use super::window::{Expiry, KeyRecord};
 use super::*;
+use crate::directory::tasks::Fence;
 use crate::testing::{Replicas, Rows};
 use crate::{Kind, Machine, Pos, SessionId, codec, encode_part};
 use crate::{Response, expect};
@@ -89,6 +90,7 @@ fn a_ban_holds_from_its_place_in_the_log() {
         post: post(username, body),
         due_ms: 1,
         call: None,
+        fence: Fence::NONE,
     });
     let deliver = Command::Deliver(Deliver {
         id,

@@ -208,6 +208,7 @@ impl<'a> UserScan<'a> {
 mod tests {
     use super::*;
     use crate::channel::{AgentCall, Claim, Command, Post, PostCall, React, Reply, Schedule, Trim};
+    use crate::directory::tasks::Fence;
     use crate::testing::Replicas;
     use crate::{Batch, Kind, PartBuilder, SessionId};
 
@@ -238,6 +239,7 @@ mod tests {
             agent: "ada",
             attempts_max: 1,
             is_external: false,
+            fence: Fence::NONE,
         };
         let mut commands = vec![Command::Post(post(0, "ada"))];
         for (first, username) in [(100, "ada"), (200, "bea")] {
@@ -249,6 +251,7 @@ mod tests {
                     post: post(first + number, username),
                     due_ms: 1_000 + u64::from(number),
                     call: None,
+                    fence: Fence::NONE,
                 })
             }));
         }

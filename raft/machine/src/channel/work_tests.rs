@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::client::Client;
 use super::*;
+use crate::directory::tasks::Fence;
 use crate::testing::{Replicas, encode_part};
 use crate::{Kind, OpResult, Operation, Pos, Response, SessionId, codec};
 
@@ -64,6 +65,7 @@ impl Channel {
             agent: "bot",
             attempts_max: 8,
             is_external: true,
+            fence: Fence::NONE,
         };
         let post = Post {
             id,
@@ -87,6 +89,7 @@ impl Channel {
             now_ms: self.now_ms,
             runner: None,
             input: None,
+            fields: LeaseFields::default(),
         }))
     }
 
@@ -221,6 +224,7 @@ fn golden() {
         now_ms: 5,
         runner: Some((6, 7)),
         input: None,
+        fields: LeaseFields::default(),
     });
     let expected = [
         &[33][..],
@@ -424,6 +428,7 @@ fn paused_jobs_have_a_limit_of_their_own() {
         agent: "bot",
         attempts_max: 8,
         is_external: true,
+        fence: Fence::NONE,
     };
     let (lease, now_ms, terms) = (
         [1; 16],
@@ -454,6 +459,7 @@ fn paused_jobs_have_a_limit_of_their_own() {
                 now_ms,
                 runner: None,
                 input: None,
+                fields: LeaseFields::default(),
             }),
             Command::Act(Act {
                 job,
@@ -622,4 +628,64 @@ proptest! {
             prop_assert!(client.messages.values().map(form).eq(fresh.iter().map(form)));
         }
     }
+}
+
+#[test]
+fn a_job_has_the_fence_of_its_call_or_of_its_scheduled_message() {
+    let mut channel = Channel::new(false);
+    let call = |next_task| AgentCall {
+        agent: "b",
+        attempts_max: 8,
+        fence: Fence { next_task },
+        is_external: true,
+    };
+    let with_id = |id| Post {
+        id,
+        ..post("ada", None)
+    };
+    let (id, other) = ([0xff; 16], [2; 16]);
+    let called = Command::AgentCall(PostCall {
+        post: with_id(other),
+        call: call(6),
+    });
+    assert!(codec::encode(&called).ends_with(&[1, b'b', 8, 0xff, 12, 1, 6, 1]));
+    channel.run::<PostCall<'_>>(called).unwrap();
+    let scheduled = Command::Schedule(Schedule {
+        post: with_id(id),
+        due_ms: 5,
+        fence: Fence { next_task: 7 },
+        call: Some(call(0)),
+    });
+    assert!(codec::encode(&scheduled).ends_with(&[5, 0xff, 12, 1, 7, 1, 1, b'b', 8, 1]));
+    channel.run::<Schedule<'_>>(scheduled).unwrap();
+    let delivery = Command::Deliver(Deliver {
+        id,
+        username: "ada",
+        body: "/b",
+        reply_to: None,
+    });
+    channel.run::<Deliver<'_>>(delivery).unwrap();
+    let all = jobs(channel.replicas.rows(), 0, 9).unwrap();
+    let fences = all.iter().map(|(_, row)| row.fence.next_task);
+    assert_eq!(Vec::from_iter(fences), [0, 6, 7]);
+}
+
+#[test]
+fn a_job_has_the_era_of_its_newest_lease() {
+    let mut channel = Channel::new(false);
+    let claim = Command::ClaimLease(ClaimLease {
+        job: JOB,
+        claims: 0,
+        lease: [0xff; 16],
+        terms: Terms::default(),
+        fields: LeaseFields { era: Some(9) },
+        now_ms: 5,
+        runner: None,
+        input: None,
+    });
+    assert!(codec::encode(&claim).ends_with(&[0xff, 12, 1, 1, 9, 5, 0, 0]));
+    channel.run::<ClaimLease>(claim).unwrap();
+    assert_eq!(channel.detail().work.fields.era, Some(9));
+    channel.claim(2).unwrap();
+    assert_eq!(channel.detail().work.fields.era, None);
 }

@@ -59,11 +59,11 @@
 //! | `43` | the revision of the last change to a subscription |
 //! | `44` | the revision of the last change to the rows with the tag `42` |
 //! | `45` slot u64 BE | a revision, and the key of the row that changed in it |
-//! | `46` scope | the number of the last removal from a server whose cancellations are unfinished |
-//! | `47` scope, user hash (16 bytes) | the unfinished cancellation of a removed user's scheduled messages and jobs |
+//! | `46` scope | the number of the last task of a server that has unfinished ones |
+//! | `47` scope, subject hash (16 bytes) | an unfinished task |
 //! | `48` object | exists if the server is for members only |
 //! | `49` | exists once a server has been for members only |
-//! | `4a` | the counts of removals from servers |
+//! | `4a` | the number of the last task, and the count of unfinished removals |
 //! | `4b` scope, user | an unfinished removal from a server |
 //! | `4c` scope, invitation (16 bytes) | an invitation |
 //! | `4d` object | the external id |
@@ -72,7 +72,7 @@
 //! | `50` | the counts of user deletions |
 //! | `50` `01` number u64 BE | an unfinished user deletion |
 //! | `50` `02` user hash (16 bytes) | the record of a user's last deletion |
-//! | `51` scope, time u64 BE, user hash (16 bytes) | a cancellation that has finished at this time |
+//! | `51` scope, time u64 BE, subject hash (16 bytes) | a task that has finished at this time |
 //!
 //! A scope is encoded as a count of ids (0, 1 or 2), followed by the ids. An object is encoded as its scope.
 //!
@@ -136,8 +136,8 @@ const UNDELIVERED_TAG: u8 = 0x42;
 const SUBSCRIPTION_REVISION_TAG: u8 = 0x43;
 const UNDELIVERED_REVISION_TAG: u8 = 0x44;
 const UNDELIVERED_CHANGE_TAG: u8 = 0x45;
-const CANCELLING_TAG: u8 = 0x46;
-const CANCELLATION_TAG: u8 = 0x47;
+const LAST_TASK_TAG: u8 = 0x46;
+const TASK_TAG: u8 = 0x47;
 const HAS_MEMBERS_ONLY_TAG: u8 = 0x49;
 const REMOVAL_COUNTS_TAG: u8 = 0x4a;
 const REMOVAL_TAG: u8 = 0x4b;
@@ -145,7 +145,7 @@ const INVITE_TAG: u8 = 0x4c;
 const BLOCK_TAG: u8 = 0x4e;
 const BLOCK_COUNTS_TAG: u8 = 0x4f;
 const USER_DELETIONS_TAG: u8 = 0x50;
-const FINISHED_CANCELLATION_TAG: u8 = 0x51;
+const FINISHED_TASK_TAG: u8 = 0x51;
 
 /// The tags of the rows whose key is an [`Object`].
 #[derive(Debug, Clone, Copy)]
@@ -500,51 +500,51 @@ pub(super) fn removals() -> KeyRange {
     KeyRange::with_prefix(vec![REMOVAL_TAG], None)
 }
 
-pub(super) fn cancelling(server: [u8; 16]) -> Vec<u8> {
-    scoped(CANCELLING_TAG, Scope::Server(server), &[])
+pub(super) fn last_task(server: [u8; 16]) -> Vec<u8> {
+    scoped(LAST_TASK_TAG, Scope::Server(server), &[])
 }
 
-pub(super) fn cancelling_after(server: Option<[u8; 16]>) -> KeyRange {
-    KeyRange::with_prefix(vec![CANCELLING_TAG], server.map(cancelling).as_deref())
+pub(super) fn last_tasks_after(server: Option<[u8; 16]>) -> KeyRange {
+    KeyRange::with_prefix(vec![LAST_TASK_TAG], server.map(last_task).as_deref())
 }
 
-pub(super) fn cancellation(server: [u8; 16], user_hash: &[u8]) -> Vec<u8> {
-    scoped(CANCELLATION_TAG, Scope::Server(server), user_hash)
+pub(super) fn task(server: [u8; 16], subject_hash: &[u8]) -> Vec<u8> {
+    scoped(TASK_TAG, Scope::Server(server), subject_hash)
 }
 
-/// The key of a finished cancellation.
+/// The key of a finished task.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FinishedKey {
     pub(super) server: [u8; 16],
     pub(super) finished_ms: u64,
-    pub(super) user_hash: [u8; 16],
+    pub(super) subject_hash: [u8; 16],
 }
 
 impl FinishedKey {
     pub(super) fn encode(self) -> Vec<u8> {
-        let rest = [&self.finished_ms.to_be_bytes()[..], &self.user_hash].concat();
-        scoped(FINISHED_CANCELLATION_TAG, Scope::Server(self.server), &rest)
+        let rest = [&self.finished_ms.to_be_bytes()[..], &self.subject_hash].concat();
+        scoped(FINISHED_TASK_TAG, Scope::Server(self.server), &rest)
     }
 
     pub(super) fn parse(key: &[u8]) -> Option<FinishedKey> {
         let (scope, rest) = parse_scoped(key)?;
-        let (finished_ms, user_hash) = rest.split_first_chunk()?;
+        let (finished_ms, subject_hash) = rest.split_first_chunk()?;
         Some(FinishedKey {
             server: Object::of(scope)?.id(),
             finished_ms: u64::from_be_bytes(*finished_ms),
-            user_hash: user_hash.try_into().ok()?,
+            subject_hash: subject_hash.try_into().ok()?,
         })
     }
 
     /// Returns the range of the keys of all servers after this one.
     pub(super) fn all_after(after: Option<FinishedKey>) -> KeyRange {
         let after = after.map(FinishedKey::encode);
-        KeyRange::with_prefix(vec![FINISHED_CANCELLATION_TAG], after.as_deref())
+        KeyRange::with_prefix(vec![FINISHED_TASK_TAG], after.as_deref())
     }
 
     /// Returns the range of a server's keys with an earlier time.
     pub(super) fn before(server: [u8; 16], time_ms: u64) -> KeyRange {
-        let key = |rest: &[u8]| scoped(FINISHED_CANCELLATION_TAG, Scope::Server(server), rest);
+        let key = |rest: &[u8]| scoped(FINISHED_TASK_TAG, Scope::Server(server), rest);
         KeyRange {
             from: Bound::Included(key(&[])),
             to: Bound::Excluded(key(&time_ms.to_be_bytes())),
@@ -617,7 +617,7 @@ pub(super) fn leftovers(object: Object) -> Vec<Vec<u8>> {
         prefixes.push(key(CHANNEL_TAG, &[&server]));
         prefixes.push(scoped(UNDELIVERED_TAG, object.scope(), &[]));
         prefixes.push(invite(server, &[]));
-        prefixes.push(scoped(FINISHED_CANCELLATION_TAG, object.scope(), &[]));
+        prefixes.push(scoped(FINISHED_TASK_TAG, object.scope(), &[]));
     }
     prefixes.sort();
     prefixes

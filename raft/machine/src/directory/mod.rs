@@ -13,7 +13,6 @@
 pub mod agents;
 pub mod ban_copies;
 pub mod blocks;
-pub mod cancellations;
 pub mod deletion;
 pub mod departures;
 pub mod external_ids;
@@ -32,6 +31,7 @@ pub mod rules;
 pub mod server_members;
 pub mod settings;
 pub mod subscriptions;
+pub mod tasks;
 #[cfg(test)]
 mod tests;
 pub mod undelivered;
@@ -110,6 +110,8 @@ pub const WORK_LEVEL: u32 = 11;
 pub const SUBSCRIPTIONS_LEVEL: u32 = 11;
 /// The feature level that introduced the members of servers, invitations, blocks, external ids and user deletions.
 pub const PEOPLE_LEVEL: u32 = 11;
+/// The feature level from which jobs and scheduled messages have a [`tasks::Fence`], and leases record their era.
+pub const FENCES_LEVEL: u32 = 12;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

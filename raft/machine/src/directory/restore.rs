@@ -54,7 +54,7 @@ impl Relocation {
         }
         if self.next == end {
             super::user_deletions::adapt_restored(rows, self.moment_ms)?;
-            super::cancellations::adapt_restored(rows, self.moment_ms)?;
+            super::tasks::adapt_restored(rows, self.moment_ms)?;
             self.replace_nodes(rows)?;
         }
         Ok(self.next == end)

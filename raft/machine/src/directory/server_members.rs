@@ -9,11 +9,11 @@
 use accord_types::Table;
 use bincode::{Decode, Encode};
 
-use super::cancellations::{self, Unfinished};
 use super::keys::{self, ObjectRow};
 use super::members::{self, ChannelIds};
 use super::rules::{self, Change, Rule, RuleRejection, Scope};
-use super::{Object, get, has_server, invites, put, scan};
+use super::tasks::{self, Subject, Task};
+use super::{Object, get, invites, put, scan};
 use crate::{MachineError, Overlay, View};
 
 /// The maximum number of relations that one command rewrites.
@@ -24,7 +24,7 @@ const VERSION: u8 = 1;
 /// The counts of all removals. Requests read only this row while no removal is unfinished.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Removals {
-    /// The number of the last removal, from 1.
+    /// The number of the last task, from 1. A removal has the number of its task.
     pub last: u64,
     pub unfinished: u64,
 }
@@ -43,6 +43,10 @@ impl Removals {
     /// If the rows cannot be read.
     pub fn of(view: &dyn View) -> Result<Removals, MachineError> {
         Ok(get(view, &keys::removal_counts(), VERSION, "removal counts")?.unwrap_or_default())
+    }
+
+    pub(super) fn store(&self, rows: &mut Overlay<'_>) {
+        put(rows, keys::removal_counts(), VERSION, self);
     }
 }
 
@@ -107,7 +111,7 @@ pub fn has_entered(view: &dyn View, user: &str, server: [u8; 16]) -> Result<bool
     let rules = rules::of_user(view, user)?;
     Ok(rules.iter().any(|it| it.rights != 0 && is_within(it.scope))
         || !members::of_user(view, user, Some(server), None, 1)?.is_empty()
-        || cancellations::is_unfinished(view, server, user)?)
+        || Task::unfinished(view, server, Subject::AgendaOf(user))?.is_some())
 }
 
 /// Ends the user's grants, memberships and invitations in a server, and begins the cancellation of their scheduled
@@ -124,17 +128,13 @@ pub(super) fn remove(
     if had_grants || has_relations {
         rules::record_change(rows, user)?;
     }
-    let mut counts = Removals::of(rows)?;
-    counts.unfinished += u64::from(has_relations && unfinished(rows, user, server)?.is_none());
-    counts.last += 1;
-    put(rows, keys::removal_counts(), VERSION, &counts);
-    if has_server(rows, &server)? {
-        let through = counts.last;
-        cancellations::begin(rows, Unfinished { server, through }, user, now_ms);
-    }
+    let number = tasks::begin(rows, server, Subject::AgendaOf(user), now_ms)?;
     if has_relations {
+        let mut counts = Removals::of(rows)?;
+        counts.unfinished += u64::from(unfinished(rows, user, server)?.is_none());
+        counts.store(rows);
         let removal = Removal {
-            number: counts.last,
+            number,
             server,
             user: user.to_owned(),
             after: None,
@@ -179,7 +179,7 @@ fn advance(rows: &mut Overlay<'_>, mut removal: Removal) -> Result<(), MachineEr
         rows.delete(Table::State, key);
         let mut counts = Removals::of(rows)?;
         counts.unfinished = counts.unfinished.saturating_sub(1);
-        put(rows, keys::removal_counts(), VERSION, &counts);
+        counts.store(rows);
     }
     Ok(())
 }

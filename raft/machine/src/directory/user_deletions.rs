@@ -13,8 +13,8 @@ use super::invites::{self, InviteIds};
 use super::members::{self, ChannelIds, Relation};
 use super::rules::{self, List, Scope};
 use super::visibility::{self, Visibility};
-use super::{Object, blocks, deletion, fingerprint, get, keys, put, scan};
-use crate::{CLOCK_ERROR_MS, MachineError, Overlay, ScanCursor, View};
+use super::{Object, blocks, deletion, fingerprint, get, keys, put, scan, tasks};
+use crate::{MachineError, Overlay, ScanCursor, View};
 
 /// The maximum number of unfinished deletions. Each scans all channels, so a longer queue would take too long.
 pub const USER_DELETIONS_MAX: u64 = 10_000;
@@ -228,16 +228,16 @@ pub(super) fn record_erasure(rows: &mut Overlay<'_>, through: u64) -> Result<(),
     Ok(())
 }
 
-/// Adapts the deletions to a restore of the state at `moment_ms`. A backup reads the directory last, so it may hold a
-/// channel from before a scan had passed it.
+/// Adapts the deletions to a restore of the state at `moment_ms`.
 ///
-/// The running deletion starts again. One that has finished since then no longer has the user's name, so it is forgotten.
+/// The running deletion starts again. One that the restore may have undone no longer has the user's name, so it is forgotten.
 pub(super) fn adapt_restored(rows: &mut Overlay<'_>, moment_ms: u64) -> Result<(), MachineError> {
     if let Some(mut deletion) = UserDeletion::current(rows)? {
         deletion.stage = Stage::Channels(ScanCursor::FIRST);
         deletion.store(rows);
     }
-    let (earliest_ms, mut after) = (moment_ms.saturating_sub(CLOCK_ERROR_MS), None::<Vec<u8>>);
+    let is_undone = |finished_ms| tasks::may_be_undone(finished_ms, moment_ms);
+    let mut after = None::<Vec<u8>>;
     loop {
         let range = keys::deleted_users_after(after.as_deref());
         let key = |key: &[u8]| Some(key.to_vec());
@@ -245,7 +245,7 @@ pub(super) fn adapt_restored(rows: &mut Overlay<'_>, moment_ms: u64) -> Result<(
             scan(rows, &range, STEP_ROWS_MAX, key, VERSION, "deleted user")?;
         after = page.get(STEP_ROWS_MAX - 1).map(|(key, _)| key.clone());
         for (key, record) in page {
-            if record.finished_ms >= Some(earliest_ms) {
+            if record.finished_ms.is_some_and(is_undone) {
                 rows.delete(Table::State, key);
             }
         }

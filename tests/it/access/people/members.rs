@@ -298,6 +298,48 @@ fn a_removal_reaches_a_channel_that_was_down_even_after_a_crash_and_a_return() {
 }
 
 #[test]
+fn an_unfinished_removal_spares_what_its_user_creates_afterwards() {
+    run(180, async {
+        let it = sleepy_team(1).await;
+        let other = create_private(&it.admin, &it.channel.server, &["ada"]).await;
+        let holder = async |id| it.admin.channel_view(id).await.unwrap().replicas[0];
+        let (up, down) = (
+            holder(&it.channel.channel).await,
+            holder(&other.channel).await,
+        );
+        assert_ne!(up, down);
+        let (admin, cy) = (&it.admins()[up as usize - 1], it.user(up, "cy"));
+        let [agent, member] =
+            ["agents/bot", "members/cy"].map(|path| format!("{}/{path}", it.server()));
+        ok(admin, "PUT", &agent, json!({ "kind": "worker" })).await;
+        // The channel that is down keeps the removal unfinished.
+        it.cluster.kill(down).unwrap();
+        for method in ["DELETE", "PUT"] {
+            let changed = wait_until(method, SOON * 2, || async {
+                let status = status(admin, method, &member).await;
+                (status == 204).then_some(()).ok_or(status.to_string())
+            });
+            changed.await.unwrap();
+        }
+        write(&cy, &it.channel, json!({ "message": "/bot now" })).await;
+        // A pass over the channels runs before this is due.
+        let later = json!({ "message": "/bot later", "deliver_at": (now() + 8) * 1_000 });
+        assert_eq!(
+            send(&cy, "POST", &it.channel.messages(), later)
+                .await
+                .status,
+            202
+        );
+        for text in ["now", "later"] {
+            let held = crate::agents::workers::Held::claim(admin, &agent, 60_000).await;
+            assert_eq!(held.job["text"], text);
+            held.act(admin, "complete", json!({ "message": "done" }))
+                .await;
+        }
+    });
+}
+
+#[test]
 fn a_stranger_who_leaves_writes_nothing_and_a_removal_wakes_no_idle_channel() {
     run(120, async {
         let it = sleepy_team(3).await;

@@ -2,11 +2,13 @@
 //!
 //! Each node checks its own replicas that have an agenda, and wakes only those with such a job. This is best effort, so
 //! the executor checks a job again when it is due.
+//!
+//! Invariant: a job is cancelled only if the ban or the deletion was still in force after the job was read. A late request
+//! therefore spares the jobs that follow the end of a ban.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_consensus::SnapshotRows;
 use accord_machine::EncodedCommand;
 use accord_machine::MachineError;
 use accord_machine::ToCommand as _;
@@ -16,6 +18,8 @@ use accord_machine::channel::Cancel;
 use accord_machine::channel::JobRow;
 use accord_machine::directory;
 use accord_machine::directory::WORK_LEVEL;
+use accord_machine::directory::agents;
+use accord_machine::directory::rules;
 use accord_machine::directory::rules::Scope;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -32,6 +36,7 @@ use crate::api::storage_error;
 use crate::groups::Groups;
 use crate::groups::group::Group;
 use crate::groups::group::outbox::CommandOutcome;
+use crate::groups::sources;
 use crate::rpc::Request;
 use crate::rpc::format::Bincode;
 use crate::rpc::format::Empty;
@@ -39,7 +44,7 @@ use crate::rpc::format::Empty;
 /// The time for which the caller waits. The nodes go on after it.
 const DEADLINE: Duration = Duration::from_secs(3);
 /// The number of index rows that are checked at a time, and of the channels that are woken at a time.
-const PAGE_ROWS: usize = 256;
+pub(super) const PAGE_ROWS: usize = 256;
 const WAKES_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -59,7 +64,7 @@ impl Request for CancelJobs {
 }
 
 /// A position in the due-time index.
-type Cursor = Option<(u64, GroupId)>;
+pub(super) type Cursor = Option<(u64, GroupId)>;
 /// A group, and the commands that cancel what is selected in it.
 pub(super) type Found = (GroupId, Vec<EncodedCommand>);
 
@@ -84,13 +89,21 @@ pub(crate) async fn serve(
     let (selection, mut after) = (Arc::new(selection), None);
     loop {
         let turn = groups.timers.cancellations.lock().await;
-        let (all, selection) = (Arc::clone(&groups), Arc::clone(&selection));
-        let page = accord_runtime::blocking(move || find(&all, &selection, after)).await;
+        let (all, wanted) = (Arc::clone(&groups), Arc::clone(&selection));
+        let page = accord_runtime::blocking(move || find(&all, &wanted, after)).await;
         drop(turn);
         let (found, next) = page
             .unwrap_or(Err(ReadError::Stopping))
             .map_err(Rejection::of)?;
-        commit_all(&groups, found).await;
+        if !found.is_empty() {
+            let directory = groups.directory();
+            directory.is_caught_up().await.map_err(Rejection::of)?;
+            let is_in_force = selection.is_in_force(&groups.ctx.directory_rows());
+            if !is_in_force.map_err(Rejection::of)? {
+                return Ok(());
+            }
+            commit_all(&groups, found).await;
+        }
         after = next;
         if after.is_none() {
             return Ok(());
@@ -129,20 +142,34 @@ fn find(
             continue;
         }
         // The other replicas stand in for one that cannot be read.
-        let read = |rows: &dyn View| of_jobs(rows, |job| Ok(selection.has(job))).ok();
-        let commands = match groups.registry.look(id, Group::open_replica).flatten() {
-            Some(replica) => read(&replica.rows),
-            None => store
-                .snapshot(id)
-                .ok()
-                .and_then(|it| read(&SnapshotRows::new(it))),
-        };
+        let select = |jobs: Vec<_>| of_jobs(&jobs, |job| Ok(selection.has(job))).ok();
+        let commands = local_jobs(groups, id).ok().and_then(select);
         found.extend(commands.filter(|it| !it.is_empty()).map(|it| (id, it)));
     }
     Ok((found, next))
 }
 
+/// Reads the jobs of a local replica without waking it.
+pub(crate) fn local_jobs(groups: &Groups, id: GroupId) -> Result<Vec<(u64, JobRow)>, ReadError> {
+    let read = |rows: &dyn View| channel::jobs(rows, 0, channel::JOBS_MAX).map_err(storage_error);
+    match groups.registry.look(id, Group::open_replica).flatten() {
+        Some(replica) => read(&replica.rows),
+        None => read(&sources::rows(groups, id.0)?),
+    }
+}
+
 impl Selection {
+    /// Whether the agent is still deleted, or the name still banned.
+    fn is_in_force(&self, directory: &dyn View) -> Result<bool, MachineError> {
+        if let (JobsOf::Agent, Scope::Server(server)) = (self.of, self.scope) {
+            return Ok(agents::find(directory, server, &self.name)?.is_none());
+        }
+        let rules = rules::in_scope(directory, &self.name, self.scope)?;
+        Ok(rules
+            .iter()
+            .any(|it| it.is_banned && it.scope == self.scope))
+    }
+
     fn has(&self, job: &JobRow) -> bool {
         job.agent == self.name || self.of == JobsOf::AgentOrUser && job.username == self.name
     }
@@ -150,12 +177,12 @@ impl Selection {
 
 /// Returns the commands that cancel the selected unfinished jobs.
 pub(super) fn of_jobs(
-    rows: &dyn View,
+    jobs: &[(u64, JobRow)],
     mut is_selected: impl FnMut(&JobRow) -> Result<bool, MachineError>,
 ) -> Result<Vec<EncodedCommand>, MachineError> {
     let mut commands = Vec::new();
     // The newest go first, because cancelling an older job would start the next one.
-    for (_, job) in channel::jobs(rows, 0, channel::JOBS_MAX)?.iter().rev() {
+    for (_, job) in jobs.iter().rev() {
         if job.is_live() && is_selected(job)? {
             commands.push(Cancel { job: job.id }.to_command());
         }

@@ -12,6 +12,7 @@
 //! one attempt per job at a time.
 
 pub(crate) mod cancel;
+pub(crate) mod dead_leases;
 pub(crate) mod process;
 pub(crate) mod removed;
 pub(crate) mod run;

@@ -25,10 +25,11 @@ use accord_machine::channel::Stage;
 use accord_machine::channel::Unschedule;
 use accord_machine::directory;
 use accord_machine::directory::PEOPLE_LEVEL;
-use accord_machine::directory::cancellations;
 use accord_machine::directory::rules;
 use accord_machine::directory::rules::Rule;
 use accord_machine::directory::rules::Scope;
+use accord_machine::directory::tasks::Subject;
+use accord_machine::directory::tasks::Task;
 use accord_machine::directory::visibility;
 use accord_machine::directory::visibility::Visibility;
 use accord_storage::GroupId;
@@ -354,8 +355,9 @@ fn has_author_lost_access(
     Ok(found
         .iter()
         .any(|rule| rule.is_banned && (rule.scope == own || is_wider(rule.scope)))
-        || cancellations::includes(&rows, channel.server, &row.username, row.created_ms)
+        || Task::unfinished(&rows, channel.server, Subject::AgendaOf(&row.username))
             .map_err(storage_error)?
+            .is_some_and(|it| it.covers(row.fence, row.created_ms))
         || row.needs_grant && !found.iter().any(allows_writing)
         || visibility == Visibility::Direct
             && groups.is_blocked_in(&row.username, (channel.server, channel.id))?)
@@ -509,6 +511,7 @@ fn next_due(
 #[cfg(test)]
 mod tests {
     use accord_machine::channel::AgentCallRow;
+    use accord_machine::directory::tasks::Fence;
 
     use super::*;
 
@@ -520,6 +523,7 @@ mod tests {
             attempt: 1,
             attempts_max: 8,
             created_ms: 5,
+            fence: Fence::NONE,
             due_ms,
             stage,
             last_error: None,
@@ -555,6 +559,7 @@ mod tests {
             needs_grant: false,
             due_ms: 1,
             created_ms: 1,
+            fence: Fence::NONE,
             username: "ada".to_owned(),
             body: "/x".to_owned(),
             reply_to: None,

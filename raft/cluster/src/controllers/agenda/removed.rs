@@ -1,4 +1,4 @@
-//! Cancels the scheduled messages and jobs of users who were removed from a server (docs/adr/0055).
+//! Carries out the directory's tasks: cancels the scheduled messages and jobs of removed users (docs/adr/0062).
 //!
 //! The directory's leader passes over the server's channels. A complete replica of each is read, and only a channel with
 //! something to cancel wakes. One pass serves all removals before it, and takes turns in the server's share of `scans`.
@@ -15,10 +15,12 @@ use accord_machine::View;
 use accord_machine::channel;
 use accord_machine::channel::Unschedule;
 use accord_machine::directory;
-use accord_machine::directory::FinishCancellations;
+use accord_machine::directory::FinishTasks;
 use accord_machine::directory::PEOPLE_LEVEL;
-use accord_machine::directory::cancellations;
-use accord_machine::directory::cancellations::Unfinished;
+use accord_machine::directory::tasks;
+use accord_machine::directory::tasks::Subject;
+use accord_machine::directory::tasks::Task;
+use accord_machine::directory::tasks::Unfinished;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
@@ -127,7 +129,7 @@ impl Controller for Cancellations {
     async fn step(&mut self) -> Result<Next, ReadError> {
         let groups = Arc::clone(&self.directory.groups);
         let replica = Arc::clone(&self.directory.replica);
-        let page = cancellations::servers(&replica.rows, self.after, PAGE_SERVERS);
+        let page = tasks::servers(&replica.rows, self.after, PAGE_SERVERS);
         let page = page.map_err(storage_error)?;
         let is_idle = page.is_empty() && self.after.is_none();
         if is_idle || !replica.consensus.leadership().is_this_node() {
@@ -189,11 +191,8 @@ impl Pass {
 }
 
 async fn finish(groups: &Groups, removals: Unfinished) -> Result<(), ReadError> {
-    let (directory, command) = (
-        groups.directory(),
-        FinishCancellations(removals).to_command(),
-    );
-    let Ok(()) = directory.propose::<FinishCancellations>(command).await?;
+    let (directory, command) = (groups.directory(), FinishTasks(removals).to_command());
+    let Ok(()) = directory.propose::<FinishTasks>(command).await?;
     directory.caught_up(Consistency::Stale).await.map(drop)
 }
 
@@ -282,21 +281,24 @@ fn commands(
     server: [u8; 16],
     scheduled: &mut usize,
 ) -> Result<Vec<EncodedCommand>, MachineError> {
-    let is_ended =
-        |user: &str, created_ms| cancellations::includes(directory, server, user, created_ms);
+    let is_ended = |user: &str, fence, created_ms| {
+        let task = Task::unfinished(directory, server, Subject::AgendaOf(user));
+        task.map(|task| task.is_some_and(|it| it.covers(fence, created_ms)))
+    };
     let (mut commands, mut after) = (Vec::new(), None);
     loop {
         let page = channel::scheduled_after(rows, after, PAGE_SCHEDULED)?;
         *scheduled += page.len();
         for (id, row) in &page {
-            if is_ended(&row.username, row.created_ms)? {
+            if is_ended(&row.username, row.fence, row.created_ms)? {
                 commands.push(Unschedule { id: *id }.to_command());
             }
         }
         after = page.last().map(|(id, row)| (row.due_ms, *id));
         if after.is_none() {
-            commands.extend(cancel::of_jobs(rows, |job| {
-                is_ended(&job.username, job.created_ms)
+            let jobs = channel::jobs(rows, 0, channel::JOBS_MAX)?;
+            commands.extend(cancel::of_jobs(&jobs, |job| {
+                is_ended(&job.username, job.fence, job.created_ms)
             })?);
             return Ok(commands);
         }

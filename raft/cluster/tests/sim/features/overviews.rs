@@ -146,6 +146,15 @@ async fn write(
                 Outcome::of(node.change(&target, &Delete { seq, author: None }).await).map(|_| seq)
             }
             TeamAction::Schedule => {
+                // A node admits a returning user only once it has applied the removal.
+                if author == VISITOR
+                    && node
+                        .catch_up_directory(Consistency::Linearizable)
+                        .await
+                        .is_err()
+                {
+                    return Outcome::Refused;
+                }
                 let scheduled = node.schedule(&target, draft, node.now_ms() + AHEAD_MS, false);
                 Outcome::of(scheduled.await).map(|_| 0)
             }

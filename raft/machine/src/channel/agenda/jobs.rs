@@ -29,6 +29,7 @@ use bincode::{Decode, Encode};
 use super::super::keys;
 use super::super::ops::{AgentCall, Claim, JobInput, JobRejection, Posted, Retry};
 use super::work::{LeaseHash, Work};
+use crate::directory::tasks::Fence;
 use crate::{MachineError, Overlay, Row, View, codec};
 
 /// The maximum number of unfinished jobs. At this limit the agents are not keeping up, and new agent commands
@@ -74,6 +75,7 @@ pub struct JobRow {
     pub attempts_max: u32,
     /// The creation time, in Unix milliseconds by the channel's clock.
     pub created_ms: u64,
+    pub fence: Fence,
     /// The due time of the next attempt, or `DUE_IMMEDIATELY` if no retry is scheduled. A new job is due regardless
     /// of any clock, because a former leader may have moved the channel's clock ahead of every node's.
     pub due_ms: u64,
@@ -278,6 +280,7 @@ impl Jobs {
             attempt: 0,
             attempts_max: call.attempts_max,
             created_ms: command.timestamp_ms,
+            fence: call.fence,
             due_ms: DUE_IMMEDIATELY,
             stage: Stage::Pending,
             last_error: None,
@@ -485,6 +488,7 @@ fn encode_row(row: &JobRow) -> Vec<u8> {
         attempt,
         attempts_max,
         created_ms,
+        fence,
         due_ms,
         stage,
         last_error,
@@ -498,6 +502,7 @@ fn encode_row(row: &JobRow) -> Vec<u8> {
         attempt,
         attempts_max,
         created_ms,
+        fence,
         due_ms,
         stage,
         last_error,
@@ -515,7 +520,8 @@ fn decode_row(value: &[u8]) -> Option<JobRow> {
         Some(&INPUT_VERSION) => (codec::decode_record(INPUT_VERSION, value).ok()?, None),
         _ => ((codec::decode_record(JOB_VERSION, value).ok()?, None), None),
     };
-    let (id, agent, username, attempt, attempts_max, created_ms, due_ms, stage, last_error) = plain;
+    let (id, agent, username, attempt, attempts_max, created_ms, fence, due_ms, stage, last_error) =
+        plain;
     Some(JobRow {
         id,
         agent,
@@ -523,6 +529,7 @@ fn decode_row(value: &[u8]) -> Option<JobRow> {
         attempt,
         attempts_max,
         created_ms,
+        fence,
         due_ms,
         stage,
         last_error,
@@ -554,6 +561,7 @@ mod tests {
             attempt: 2,
             attempts_max: 8,
             created_ms: 300,
+            fence: Fence::NONE,
             due_ms: 5,
             stage,
             last_error: Some("r".to_owned()),
@@ -616,6 +624,23 @@ mod tests {
         };
         let value = encode_row(&row);
         assert_eq!(value, [&[2], &plain[1..], &[1, 7, 3, 4]].concat());
+        assert_eq!(decode_row(&value), Some(row));
+    }
+
+    #[test]
+    fn a_fence_and_the_era_of_a_lease_are_optional_fields() {
+        let mut row = row(Stage::Leased);
+        row.id = [0xff; 16];
+        row.work.get_or_insert_default().lease = [0xff; 16];
+        let plain = encode_row(&row);
+        row.fence.next_task = 9;
+        row.work.get_or_insert_default().fields.era = Some(8);
+        let (start, rest) = plain[..plain.len() - 1].split_at(30);
+        let value = encode_row(&row);
+        assert_eq!(
+            value,
+            [start, &[0xff, 12, 1, 9], rest, &[0xff, 12, 1, 1, 8, 0]].concat()
+        );
         assert_eq!(decode_row(&value), Some(row));
     }
 

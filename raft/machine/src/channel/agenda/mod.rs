@@ -32,8 +32,8 @@ use streams::Streams;
 pub use streams::{STREAM_IDLE_MS_MAX, STREAMS_MAX, stream_deadlines};
 pub(super) use work::draft_append;
 pub use work::{
-    CHECKPOINT_BYTES_MAX, DRAFT_APPENDS_MAX, JobDetail, LEASE_MS_MAX, LeaseHash, Outcome, Question,
-    Terms, Usage, WAIT_MS_MAX, WAITS_MAX, Work, job_detail,
+    CHECKPOINT_BYTES_MAX, DRAFT_APPENDS_MAX, JobDetail, LEASE_MS_MAX, LeaseFields, LeaseHash,
+    Outcome, Question, Terms, Usage, WAIT_MS_MAX, WAITS_MAX, Work, job_detail,
 };
 
 use super::Head;

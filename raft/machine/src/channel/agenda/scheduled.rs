@@ -17,6 +17,7 @@ use bincode::{Decode, Encode};
 
 use super::super::keys;
 use super::super::ops::{Extras, Schedule, Scheduled};
+use crate::directory::tasks::Fence;
 use crate::{MachineError, Overlay, View, codec};
 
 /// The maximum number of scheduled messages in a channel.
@@ -37,6 +38,7 @@ pub struct ScheduledRow {
     pub due_ms: u64,
     /// The time at which the message was scheduled, in Unix milliseconds by the channel's clock.
     pub created_ms: u64,
+    pub fence: Fence,
     pub username: String,
     pub body: String,
     /// The id of the message that this one replies to.
@@ -67,6 +69,7 @@ impl ScheduledRow {
         let plain = (
             self.due_ms,
             self.created_ms,
+            self.fence,
             &self.username,
             &self.body,
             self.reply_to,
@@ -150,6 +153,7 @@ impl Schedules {
         let row = ScheduledRow {
             due_ms: schedule.due_ms,
             created_ms: clock_ms,
+            fence: schedule.fence,
             username: post.username.to_owned(),
             body: post.body.to_owned(),
             reply_to: post.reply_to,
@@ -286,11 +290,12 @@ fn decode(value: &[u8]) -> Result<ScheduledRow, MachineError> {
         }
         _ => codec::decode_record(SCHEDULED_VERSION, value).map(|plain| (plain, None, None)),
     };
-    let ((due_ms, created_ms, username, body, reply_to, call), data, thread) =
+    let ((due_ms, created_ms, fence, username, body, reply_to, call), data, thread) =
         fields.map_err(|_| MachineError::Row("scheduled message"))?;
     Ok(ScheduledRow {
         due_ms,
         created_ms,
+        fence,
         username,
         body,
         reply_to,
@@ -311,6 +316,7 @@ mod tests {
         ScheduledRow {
             due_ms: 300,
             created_ms: 5,
+            fence: Fence::NONE,
             username: "ada".to_owned(),
             body: "hé".to_owned(),
             reply_to: Some([8; 16]),
@@ -340,6 +346,19 @@ mod tests {
             encode(Some(call)),
             [&common[..], b"\x01\x03ask\x08\x01"].concat()
         );
+    }
+
+    #[test]
+    fn a_fence_follows_the_creation_time() {
+        let mut row = row(None);
+        let plain = row.encode();
+        row.fence.next_task = 9;
+        let value = row.encode();
+        assert_eq!(
+            value,
+            [&plain[..5], &[0xff, 12, 1, 9], &plain[5..]].concat()
+        );
+        assert_eq!(decode(&value).unwrap(), row);
     }
 
     proptest! {

@@ -9,6 +9,7 @@ use super::*;
 use crate::batch::Batch;
 use crate::channel::ops::*;
 use crate::channel::{Committed, index_from, messages_of};
+use crate::directory::tasks::Fence;
 use crate::expect;
 use crate::testing::Replicas;
 use crate::{Kind, Response, SessionId, encode_part};
@@ -21,6 +22,7 @@ const CALL: AgentCall<'_> = AgentCall {
     agent: "ask",
     attempts_max: 3,
     is_external: false,
+    fence: Fence::NONE,
 };
 
 /// A channel to which one session sends commands, with all that was committed.
@@ -113,6 +115,7 @@ fn schedule(id: u8, due_ms: u64, key: Option<&str>, call: bool) -> Command<'_> {
         post: post(id, key),
         due_ms,
         call: call.then_some(CALL),
+        fence: Fence::NONE,
     })
 }
 
@@ -339,6 +342,7 @@ fn bounds() {
             },
             due_ms: u64::MAX,
             call: None,
+            fence: Fence::NONE,
         })
     };
     let schedules: Vec<_> = (1..SCHEDULED_MAX).map(later).collect();
@@ -382,6 +386,7 @@ fn outward_jobs_leave_capacity_for_others() {
             post,
             due_ms: 6,
             call,
+            fence: Fence::NONE,
         })
     };
     sender.send(5, &[later(200, true), later(201, false)]);

@@ -11,7 +11,8 @@ use bincode::{Decode, Encode};
 
 use super::super::keys;
 use super::jobs::{Stage, job_at};
-use crate::{MachineError, Overlay, View, codec};
+use crate::directory::FENCES_LEVEL;
+use crate::{MachineError, Overlay, View, codec, optional_fields};
 
 /// The maximum size of a checkpoint.
 pub const CHECKPOINT_BYTES_MAX: usize = 256 << 10;
@@ -56,8 +57,17 @@ pub struct Work {
     pub(in super::super) checkpoint_bytes: u32,
     /// The highest revision of a checkpoint under the newest lease.
     pub(in super::super) checkpoint_revision: u64,
+    pub fields: LeaseFields,
     /// The newest are last.
     pub(in super::super) endings: Vec<Ending>,
+}
+
+optional_fields! {
+    #[derive(Copy)]
+    pub struct LeaseFields {
+        /// A hash of the channel's era at the claim. Nodes refuse the lease in any other era.
+        [level FENCES_LEVEL, tag 1] era: Option<u64>,
+    }
 }
 
 /// The conditions of a lease, which come from the agent's definition.

@@ -9,6 +9,7 @@ use crate::channel::{
     Append, Checked, Delete, Edit, Extras, History, PageLimit, Post, Schedule, SocketAppend, Trim,
     Unschedule,
 };
+use crate::directory::tasks::Fence;
 use crate::testing::{Rows, encode_part};
 use crate::{ChannelMachine, Message, Overlay, SessionId};
 
@@ -133,6 +134,7 @@ fn command(action: Action, head: u64, text: &str) -> Command<'_> {
             post,
             due_ms: 9,
             call: None,
+            fence: Fence::NONE,
         }),
         Action::Unschedule => Command::Unschedule(Unschedule { id: post.id }),
     }

@@ -7,7 +7,7 @@ use bincode::{BorrowDecode, Encode};
 
 use super::{AgentCall, ChannelOp, JobInput, JobRejection, Post, State};
 use crate::channel::agenda::{
-    DUE_IMMEDIATELY, JobRow, LEASE_MS_MAX, LeaseHash, Stage, Terms, Work,
+    DUE_IMMEDIATELY, JobRow, LEASE_MS_MAX, LeaseFields, LeaseHash, Stage, Terms, Work,
 };
 use crate::directory::WORK_LEVEL;
 use crate::{ApplyResult, MachineError, Operation};
@@ -20,6 +20,7 @@ pub struct ClaimLease {
     pub claims: u32,
     pub lease: LeaseHash,
     pub terms: Terms,
+    pub fields: LeaseFields,
     pub now_ms: u64,
     /// The term and the id of the leader, if it runs the attempt itself. The next leader can then take the job over,
     /// and the lease has no deadline until an outside service uses it.
@@ -70,7 +71,7 @@ impl ChannelOp for ClaimLease {
             ..self.terms
         };
         (work.claims, work.lease, work.question) = (self.claims + 1, self.lease, None);
-        work.checkpoint_revision = 0;
+        (work.fields, work.checkpoint_revision) = (self.fields, 0);
         (row.stage, row.due_ms) = match self.runner {
             Some((term, node)) => (Stage::Running { term, node }, DUE_IMMEDIATELY),
             None => (

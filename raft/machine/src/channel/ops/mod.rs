@@ -248,6 +248,7 @@ fn respond<O: ChannelOp>(
 mod tests {
     use super::*;
     use crate::codec;
+    use crate::directory::tasks::Fence;
 
     #[test]
     fn golden() {
@@ -277,6 +278,7 @@ mod tests {
             agent: "ask",
             attempts_max: 8,
             is_external: true,
+            fence: Fence::NONE,
         };
         check(Command::Post(post()), &[&[0], &posted]);
         check(
@@ -288,6 +290,7 @@ mod tests {
                 post: post(),
                 due_ms: 300,
                 call,
+                fence: Fence::NONE,
             })
         };
         let due = &[251, 44, 1][..];

@@ -4,6 +4,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{ChannelOp, Content, Extras, ExtrasRejection, State};
 use crate::channel::window::{KeyLookup, Replay};
+use crate::directory::tasks::Fence;
 use crate::operation::ALWAYS;
 use crate::response::tag;
 use crate::{ApplyResult, Operation};
@@ -37,6 +38,8 @@ pub struct AgentCall<'a> {
     pub agent: &'a str,
     /// The number of attempts after which the executor fails the job.
     pub attempts_max: u32,
+    /// Unused in a scheduled message, whose job gets the message's fence.
+    pub fence: Fence,
     /// Whether the agent calls an external service.
     pub is_external: bool,
 }

@@ -6,6 +6,7 @@ use super::{
     AgentCall, ChannelOp, Content, Extended, Extras, ExtrasRejection, Post, Posted, State,
 };
 use crate::channel::window::{KeyLookup, Replay};
+use crate::directory::tasks::Fence;
 use crate::operation::ALWAYS;
 use crate::response::tag;
 use crate::{ApplyResult, Operation};
@@ -17,6 +18,7 @@ pub struct Schedule<'a> {
     pub post: Post<'a>,
     /// The due time, in Unix milliseconds by the channel's clock.
     pub due_ms: u64,
+    pub fence: Fence,
     /// The job to create on delivery, if the message is an agent command.
     pub call: Option<AgentCall<'a>>,
 }
@@ -173,6 +175,7 @@ impl ChannelOp for Deliver<'_> {
         let call = row.call.as_ref().map(|call| AgentCall {
             agent: &call.agent,
             attempts_max: call.attempts_max,
+            fence: row.fence,
             is_external: call.is_external,
         });
         if call.is_some_and(|call| state.agenda.jobs.is_full(call.is_external)) {

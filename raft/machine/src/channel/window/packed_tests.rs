@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::channel::{ChannelMachine, Delete, Extended, ExtrasRejection, LogicalHash};
 use crate::channel::{ScheduleRejection, Trim};
+use crate::directory::tasks::Fence;
 use crate::testing::{Rows, encode_part_keeping};
 use crate::{OpResult, Operation, SessionId};
 
@@ -282,6 +283,7 @@ impl Request {
                 post,
                 due_ms: DUE_MS,
                 call: None,
+                fence: Fence::NONE,
             });
         }
         let extras = Extras {

@@ -93,7 +93,7 @@ commands! {
         SetPreferences(SetPreferences<'a>),
         DeleteUser(DeleteUser<'a>),
         ContinueUserDeletion(ContinueUserDeletion),
-        FinishCancellations(FinishCancellations),
+        FinishTasks(FinishTasks),
     }
 }
 

@@ -3,8 +3,8 @@
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{DirectoryOp, State};
-use crate::directory::cancellations::{self, Unfinished};
 use crate::directory::invites::{self, AcceptRejection, CodeHash, INVITES_MAX, Invite};
+use crate::directory::tasks::{self, Unfinished};
 use crate::directory::{PEOPLE_LEVEL, USERNAME_BYTES_MAX, has_server, server_members};
 use crate::{ApplyResult, MachineError, NoRejection, Operation, View};
 
@@ -92,11 +92,11 @@ impl DirectoryOp for ContinueRemoval {
     }
 }
 
-/// Records that every channel of a server has cancelled the scheduled messages and jobs of its removed users.
+/// Records that every channel of a server has carried out its tasks up to a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct FinishCancellations(pub Unfinished);
+pub struct FinishTasks(pub Unfinished);
 
-impl Operation for FinishCancellations {
+impl Operation for FinishTasks {
     const LEVEL: u32 = PEOPLE_LEVEL;
     type Output = ();
     type Rejection = NoRejection;
@@ -106,9 +106,9 @@ impl Operation for FinishCancellations {
     }
 }
 
-impl DirectoryOp for FinishCancellations {
+impl DirectoryOp for FinishTasks {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        cancellations::finish(state.rows, self.0, state.head.clock_ms).map(Ok)
+        tasks::finish(state.rows, self.0, state.head.clock_ms).map(Ok)
     }
 }
 

@@ -8,6 +8,7 @@ use crate::directory::invites::{AcceptRejection, CodeHash, INVITES_MAX, Invite};
 use crate::directory::members::Change;
 use crate::directory::rules::{List, READ, WRITE};
 use crate::directory::server_members::{REMOVAL_ROWS_MAX, Removals};
+use crate::directory::tasks::{Fence, Subject, Task};
 use crate::directory::user_deletions::{
     Removed, Stage, USER_DELETIONS_MAX, UserDeletion, UserDeletionRejection,
 };
@@ -256,22 +257,49 @@ fn if_nobody_has_stayed_all_return_once_all_have_asked() {
     check_conversation(&["cy"], &[(&[REMOVE], &[]), (&[open(&["cy"])], &["cy"])]);
 }
 
+fn is_cancelled(rows: &dyn View, user: &str, fence: Fence, created_ms: u64) -> bool {
+    let task = Task::unfinished(rows, SERVER, Subject::AgendaOf(user)).unwrap();
+    task.is_some_and(|it| it.covers(fence, created_ms))
+}
+
+#[test]
+fn a_removal_covers_only_earlier_fences_whatever_the_clocks_say() {
+    let (mut directory, level) = (team(false), FENCES_LEVEL);
+    // The first removal is that of a released version.
+    for command in [ADD, Command::RaiseLevel(RaiseLevel { level }), ADD] {
+        let before = Fence::of(directory.rows()).unwrap();
+        directory.ask(&[command, REMOVE]);
+        let after = Fence::of(directory.rows()).unwrap();
+        assert!(is_cancelled(directory.rows(), "cy", before, u64::MAX));
+        assert!(!is_cancelled(directory.rows(), "cy", after, 0));
+    }
+}
+
+#[test]
+fn a_task_covers_the_fences_of_a_directory_that_a_recovery_has_lost() {
+    let (mut directory, level) = (team(false), FENCES_LEVEL);
+    directory.ask(&[Command::RaiseLevel(RaiseLevel { level })]);
+    let [mut lost, mut kept] = [(); 2].map(|()| Overlay::new(directory.rows()));
+    tasks::begin(&mut lost, SERVER, Subject::AgendaOf("ada"), 10).unwrap();
+    tasks::begin(&mut kept, SERVER, Subject::AgendaOf("cy"), 11).unwrap();
+    assert!(is_cancelled(&kept, "cy", Fence::of(&lost).unwrap(), 10));
+}
+
 #[test]
 fn a_cancellation_lasts_until_a_pass_that_began_after_its_removal() {
     let mut directory = team(false);
     let finish = |directory: &Directory| {
-        let servers = cancellations::servers(directory.rows(), None, 9).unwrap();
+        let servers = tasks::servers(directory.rows(), None, 9).unwrap();
         Vec::from_iter(
             servers
                 .into_iter()
-                .map(|it| Command::FinishCancellations(FinishCancellations(it))),
+                .map(|it| Command::FinishTasks(FinishTasks(it))),
         )
     };
     // The directory's clock is at 5.
     let included = |directory: &Directory| {
-        [("cy", 0), ("cy", 20_005), ("cy", 20_006), ("ada", 0)].map(|(user, at_ms)| {
-            cancellations::includes(directory.rows(), SERVER, user, at_ms).unwrap()
-        })
+        [("cy", 0), ("cy", 20_005), ("cy", 20_006), ("ada", 0)]
+            .map(|(user, at_ms)| is_cancelled(directory.rows(), user, Fence::NONE, at_ms))
     };
     directory.ask(&[REMOVE, ADD]);
     let outdated = finish(&directory);
@@ -299,13 +327,11 @@ fn a_restore_repeats_the_cancellations_that_finished_during_its_backup() {
     const MINUTE_MS: u64 = 60_000;
     let (directory, server) = (team(false), SERVER);
     let mut rows = Overlay::new(directory.rows());
-    let mut through = 0;
-    let mut remove = |rows: &mut Overlay<'_>, user: &str, at_ms, is_finished| {
-        through += 1;
-        let removals = cancellations::Unfinished { server, through };
-        cancellations::begin(rows, removals, user, at_ms);
+    let remove = |rows: &mut Overlay<'_>, user: &str, at_ms, is_finished| {
+        let through = tasks::begin(rows, server, Subject::AgendaOf(user), at_ms).unwrap();
+        let removals = tasks::Unfinished { server, through };
         if is_finished {
-            cancellations::finish(rows, removals, at_ms + 1).unwrap();
+            tasks::finish(rows, removals, at_ms + 1).unwrap();
         }
     };
     // Returns the last unfinished removal, and for each user the last minute that is cancelled.
@@ -313,10 +339,9 @@ fn a_restore_repeats_the_cancellations_that_finished_during_its_backup() {
         let mut rows = Overlay::new(rows);
         let mut relocation = restore::Relocation::new(&[(1, None)], 1, began_ms);
         assert!(relocation.step(&mut rows).unwrap());
-        let minutes = ["ada", "bea", "cy"].map(|user| {
-            (0..9).rfind(|it| cancellations::includes(&rows, server, user, it * MINUTE_MS).unwrap())
-        });
-        let last = cancellations::servers(&rows, None, 9).unwrap().pop();
+        let minutes = ["ada", "bea", "cy"]
+            .map(|user| (0..9).rfind(|it| is_cancelled(&rows, user, Fence::NONE, it * MINUTE_MS)));
+        let last = tasks::servers(&rows, None, 9).unwrap().pop();
         (last.map(|it| it.through), minutes)
     };
     for (user, minute) in [("ada", 1), ("bea", 2), ("cy", 3), ("bea", 4)] {

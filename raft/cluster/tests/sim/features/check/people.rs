@@ -163,7 +163,7 @@ fn check_external_ids(history: &History, contents: &Contents) -> Result<(), Stri
     Ok(())
 }
 
-/// A removal cancels the visitor's earlier scheduled messages, and nobody else's.
+/// A removal cancels the visitor's earlier scheduled messages, and no others.
 fn check_scheduled(history: &History, contents: &Contents) -> Result<(), String> {
     let removals = (history.person_changes.iter()).filter(|it| {
         it.request == PersonAction::Remove
@@ -175,7 +175,14 @@ fn check_scheduled(history: &History, contents: &Contents) -> Result<(), String>
         .filter(|it| it.request.action == TeamAction::Schedule && it.outcome.is_acknowledged());
     for it in scheduled {
         let is_listed = contents.team.scheduled.contains(&it.request.id);
-        if it.request.author == HOST && !is_listed && it.span.precedes(contents.span) {
+        let may_be_cancelled = it.request.author == VISITOR
+            && history.person_changes.iter().any(|change| {
+                change.request == PersonAction::Remove
+                    && change.outcome.may_have_written()
+                    && !(change.outcome.is_acknowledged() && change.span.precedes(it.span))
+                    && !contents.span.precedes(change.span)
+            });
+        if !may_be_cancelled && !is_listed && it.span.precedes(contents.span) {
             return Err(format!("has lost the scheduled {it:?}"));
         }
         if it.request.author == VISITOR
