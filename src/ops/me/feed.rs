@@ -183,10 +183,17 @@ impl Feed {
         let seq = member.map_or(0, |member| member.read_seq);
         if seq > sent.member.read_seq {
             sent.member.read_seq = seq;
+            self.send_mark(ids, seq).await;
+        }
+        Ok(())
+    }
+
+    /// Omits the socket's own marks, which get a confirmation.
+    async fn send_mark(&self, ids: ChannelIds, seq: u64) {
+        if !self.mailbox.take_own_mark(ids, seq) {
             let channel = Uuid::from_bytes(ids.1);
             self.send(&MeFrame::Read { channel, seq }).await;
         }
-        Ok(())
     }
 
     /// Takes a channel off the client's list. The next comparison adds it again if the user has returned.
@@ -243,7 +250,6 @@ impl Feed {
                 Err(Refusal::DirectoryUnavailable(error)) => return Err(read_failed(error)),
                 Err(_) => None,
             };
-            let channel = Uuid::from_bytes(ids.1);
             match (self.channels.get_mut(&ids), member) {
                 (Some(sent), Some(member))
                     if sent.is_shown
@@ -252,7 +258,7 @@ impl Feed {
                 {
                     let seq = member.read_seq;
                     if std::mem::replace(&mut sent.member, member).read_seq != seq {
-                        self.send(&MeFrame::Read { channel, seq }).await;
+                        self.send_mark(ids, seq).await;
                     }
                 }
                 (_, Some(member)) => unsent.push((ids, member)),
@@ -305,6 +311,7 @@ impl Feed {
     }
 
     async fn remove(&mut self, ids: ChannelIds) {
+        self.mailbox.take_own_mark(ids, u64::MAX);
         if let Some(sent) = self.channels.remove(&ids) {
             self.app.watchers.remove_channel(sent.group, &self.mailbox);
             if sent.is_shown {

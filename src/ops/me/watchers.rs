@@ -61,13 +61,22 @@ pub(super) struct News {
 #[derive(Debug)]
 pub struct Mailbox {
     news: Mutex<News>,
-    /// The socket's own marks on their way to the log, at most one per membership.
-    own_marks: Mutex<BTreeMap<ChannelIds, u64>>,
+    /// At most one entry per membership.
+    own_marks: Mutex<BTreeMap<ChannelIds, OwnMarks>>,
     has_news: Notify,
     /// The departures up to this number happened before the socket opened.
     old_departures: u64,
     /// Set if the client takes the heads of joined channels from their messages.
     outlet: OnceLock<Weak<Outlet>>,
+}
+
+/// The marks that a socket has sent itself, and that its feed has not compared yet. 0 stands for none.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct OwnMarks {
+    /// On its way to the log.
+    pending: u64,
+    /// In the directory. Telling the feed at once would cost a wakeup per mark.
+    applied: u64,
 }
 
 impl Mailbox {
@@ -97,28 +106,61 @@ impl Mailbox {
 
     /// Makes the feed ignore a mark that the socket has sent itself, because it gets a confirmation instead.
     pub fn skip_mark(&self, channel: ChannelIds, seq: u64) {
-        lock(&self.own_marks).insert(channel, seq);
+        self.with_own_marks(channel, |own| own.pending = seq);
     }
 
-    /// Makes the feed compare a channel's read mark with the one that it has sent.
+    /// Makes the feed compare a channel's read mark, because the socket gets no confirmation of its own.
     pub fn recheck_mark(&self, channel: ChannelIds) {
-        self.take_own_mark(channel, u64::MAX);
+        self.with_own_marks(channel, |own| own.pending = 0);
+        self.post_marked(channel);
+    }
+
+    /// Forgets the socket's own marks up to `seq`, and returns whether `seq` is one of them.
+    pub(super) fn take_own_mark(&self, channel: ChannelIds, seq: u64) -> bool {
+        self.with_own_marks(channel, |own| {
+            let is_own = seq > 0 && [own.pending, own.applied].contains(&seq);
+            for mark in [&mut own.pending, &mut own.applied] {
+                if *mark <= seq {
+                    *mark = 0;
+                }
+            }
+            is_own
+        })
+    }
+
+    /// Handles a mark of this user in the directory's log.
+    fn note_mark(&self, channel: ChannelIds, seq: u64) {
+        let is_own = self.with_own_marks(channel, |own| {
+            let is_own = own.pending == seq;
+            if is_own {
+                own.applied = std::mem::take(&mut own.pending);
+            }
+            is_own
+        });
+        if !is_own {
+            self.take_own_mark(channel, seq);
+            self.post_marked(channel);
+        }
+    }
+
+    fn post_marked(&self, channel: ChannelIds) {
         self.post(|news| match news.marked.len() < CHANGES_MAX {
             true => news.marked.extend([channel]),
             false => news.must_reload = true,
         });
     }
 
-    /// Removes and returns the socket's own mark, unless it is above `seq`.
-    fn take_own_mark(&self, channel: ChannelIds, seq: u64) -> Option<u64> {
-        let mut own = lock(&self.own_marks);
-        let taken = own.get(&channel).copied().filter(|own| *own <= seq)?;
-        own.remove(&channel);
-        if own.is_empty() {
+    fn with_own_marks<T>(&self, channel: ChannelIds, change: impl FnOnce(&mut OwnMarks) -> T) -> T {
+        let mut all = lock(&self.own_marks);
+        let mut own = all.remove(&channel).unwrap_or_default();
+        let result = change(&mut own);
+        if own != OwnMarks::default() {
+            all.insert(channel, own);
+        } else if all.is_empty() {
             // An emptied `BTreeMap` keeps its root node.
-            own.clear();
+            all.clear();
         }
-        Some(taken)
+        result
     }
 
     pub(super) fn post(&self, add: impl FnOnce(&mut News)) {
@@ -256,9 +298,7 @@ impl Watchers {
         let users = lock(&self.users);
         for (channel, user, seq) in marks.marks() {
             for mailbox in users.get(user).into_iter().flat_map(Mailboxes::values) {
-                if mailbox.take_own_mark(channel, seq) != Some(seq) {
-                    mailbox.recheck_mark(channel);
-                }
+                mailbox.note_mark(channel, seq);
             }
         }
     }
@@ -385,7 +425,23 @@ mod tests {
         }
         watchers.post_marks(&marks);
         assert_eq!(lock(&mailbox.news).marked, [2, 4].map(channel).into());
+        assert!(mailbox.take_own_mark(channel(1), 5));
         assert!(lock(&mailbox.own_marks).is_empty());
+    }
+
+    #[test]
+    fn a_comparison_at_any_time_recognizes_the_marks_that_get_a_confirmation() {
+        let (mailbox, channel) = (Mailbox::new(0), ([0; 16], [1; 16]));
+        mailbox.skip_mark(channel, 5);
+        mailbox.note_mark(channel, 4);
+        assert!(!mailbox.take_own_mark(channel, 4), "another device");
+        mailbox.note_mark(channel, 5);
+        mailbox.skip_mark(channel, 7);
+        assert!(mailbox.take_own_mark(channel, 5), "after the log");
+        assert!(mailbox.take_own_mark(channel, 7), "before the log");
+        mailbox.skip_mark(channel, 9);
+        mailbox.recheck_mark(channel);
+        assert!(!mailbox.take_own_mark(channel, 9), "a failed commit");
     }
 
     #[test]

@@ -30,9 +30,8 @@ async fn next_of(socket: &mut Socket, types: &[&str]) -> Value {
 async fn response_to(socket: &mut Socket, channel: &ChannelRef, mut fields: Value) -> Value {
     fields["nonce"] = json!("n");
     send_mark(socket, channel, fields).await;
-    // A `me` socket may also report the mark without a nonce, if it compares its memberships just then.
-    let response = socket.find(|frame| (frame.raw["nonce"] == "n").then(|| frame.raw.clone()));
-    let response = response.await.unwrap();
+    let response = next_of(socket, &["read", "error"]).await;
+    assert_eq!(response["nonce"], "n", "{response}");
     assert_eq!(response["channel"], *channel.channel);
     response
 }
@@ -52,6 +51,20 @@ async fn is_ready(socket: &mut Socket) -> bool {
     let ping = json!({ "type": "ping", "readiness": true });
     socket.send_json(&ping).await.unwrap();
     next_of(socket, &["pong"]).await["ready"].as_bool().unwrap()
+}
+
+/// Asserts that a socket of node 1 agrees with `/readyz`. Only an election in the directory may interrupt readiness.
+async fn assert_ready(it: &Guarded, socket: &mut Socket) {
+    let term = async || it.admin.cluster().await.unwrap().directory.term;
+    loop {
+        let before = term().await;
+        it.cluster.wait_ready(1).await.unwrap();
+        if is_ready(socket).await {
+            return;
+        }
+        it.cluster.wait_ready(1).await.unwrap();
+        assert!(term().await > before, "{}", it.cluster.log(1));
+    }
 }
 
 /// Creates a private channel with `count` messages, and joins a socket of each member to it through node 1.
@@ -99,7 +112,7 @@ fn marks_are_merged_into_few_commits() {
 }
 
 #[test]
-fn a_mark_needs_no_join_or_replica() {
+fn a_mark_needs_no_join_or_replica_and_its_socket_gets_one_frame() {
     run(180, async {
         let options = ClusterOptions {
             replication: 1,
@@ -114,6 +127,9 @@ fn a_mark_needs_no_join_or_replica() {
             let mut socket = me_socket(&ada).await;
             let response = response_to(&mut socket, &channel, json!({ "seq": seq })).await;
             assert_eq!(response["seq"], expected, "{response}");
+            let later = create_private(&ada, &it.channel.server, &[]).await;
+            let next = next_of(&mut socket, &["read", "channel_added"]).await;
+            assert_eq!(next["id"], *later.channel, "{next}");
         }
         let mut outsider = socket_of(&it.user(2, "eve")).await;
         let response = response_to(&mut outsider, &it.channel, json!({ "seq": 1 })).await;
@@ -204,7 +220,7 @@ fn a_node_without_a_quorum_is_not_ready_and_confirms_no_mark() {
         post(&it.admin, channel).await;
         let mut socket = socket_of(&ada).await;
         join(&mut socket, channel).await;
-        while !is_ready(&mut socket).await {}
+        assert_ready(&it, &mut socket).await;
         ask(&mut socket, "ping", channel, json!({})).await;
         let pong = next_of(&mut socket, &["pong"]).await;
         assert_eq!(pong, json!({ "type": "pong" }));
@@ -222,7 +238,7 @@ fn a_node_without_a_quorum_is_not_ready_and_confirms_no_mark() {
         }
         let response = response_to(&mut socket, channel, json!({ "seq": 1 })).await;
         assert_eq!(response["seq"], 1, "{response}");
-        while !is_ready(&mut socket).await {}
+        assert_ready(&it, &mut socket).await;
     });
 }
 
