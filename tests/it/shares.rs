@@ -168,8 +168,9 @@ fn the_largest_reads_of_many_clients_stay_within_a_kernel_limit() {
             let readers = (0..READERS).map(|_| stall(address, request.as_bytes()));
             stalled.extend(join_all(readers).await);
         }
+        // Only the streams of state are sure to keep waiting, and the pool has room for two of them.
         wait_for(&api, "waiting", "responses", |reads| {
-            reads >= (READERS / 2) as f64
+            reads >= (READERS - 2) as f64
         })
         .await;
         drop(stalled);
