@@ -442,14 +442,15 @@ fn survives_as(
         let impossible = |kind: &FaultKind| episode.cannot.iter().any(|(other, _)| other == kind);
         let had_impossible = asked.iter().any(impossible);
         asked.retain(|kind| !impossible(kind));
-        let mut left = episode.reasons.clone();
-        left.retain(|reason| !is_required_elsewhere(reason, &settings));
-        let had_excused = left.len() < episode.reasons.len();
-        left.retain(|reason| !reason.contains("cannot be injected here"));
-        eprintln!("{:?}: {:?}", episode.verdict, episode.reasons);
+        let left: Vec<String> = episode
+            .reasons
+            .iter()
+            .filter(|reason| !reason.contains("cannot be injected here"))
+            .cloned()
+            .collect();
         if left.is_empty() {
             assert!(
-                episode.verdict == Verdict::Passed || had_impossible || had_excused,
+                episode.verdict == Verdict::Passed || had_impossible,
                 "a verdict of unknown needs a reason"
             );
             return episode;
@@ -457,12 +458,6 @@ fn survives_as(
         reasons = left;
     }
     panic!("proven nothing under {TRIES} seeds: {reasons:#?}");
-}
-
-/// A change of members waits for every reachable node, so few succeed in a short episode that is full of faults. Such an
-/// episode checks those that do. `private_channels_on_a_partitioned_node` requires one of each kind.
-fn is_required_elsewhere(reason: &str, settings: &Settings) -> bool {
-    settings.workloads != [Workload::Members] && reason.contains("was not checked: no members_")
 }
 
 /// One line for each anomaly and contract violation, because CI keeps only its log.

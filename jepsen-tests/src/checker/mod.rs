@@ -45,7 +45,7 @@ mod workers;
 pub use backups::BackupFigures;
 pub use changes::View;
 pub use figures::{Counts, FaultCounts, Figures, Gap, Spread};
-pub use members::disagreements;
+pub use members::{disagreements, required_operations};
 pub use report::{ANOMALIES_KEPT_MAX, Anomaly, Property, Report, WITNESSES_MAX};
 pub use subscriptions::Mirror;
 

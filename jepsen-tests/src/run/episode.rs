@@ -157,14 +157,16 @@ pub async fn run_with(
     wait_for_channels(&context, &settings.workloads).await;
     let steps = nemesis::plan(&kinds, settings.time, settings.seed);
     let work = async {
-        match (&settings.upgrade, &settings.reshape) {
+        let faults = match (&settings.upgrade, &settings.reshape) {
             (Some(upgrade), _) => Box::pin(upgrade.run(&world, &context, say)).await,
             (_, Some(reshape)) => Box::pin(reshape.run(&world, &context, say)).await,
             _ if settings.is_unattended => {
                 Box::pin(unattended::run(&world, &context, settings, say)).await
             }
             _ => Box::pin(load(&world, &context, &phase, &steps, settings, say)).await,
-        }
+        };
+        wait_for_members(&context).await;
+        faults
     };
     let backup_client = || BackupClient::new(world.cluster(), &context, settings);
     let mut backups = settings.backups.then(backup_client);
@@ -510,6 +512,22 @@ async fn wait_for_channels(context: &Context, workloads: &[Workload]) {
     let end = tokio::time::Instant::now() + SET_UP_WITHIN;
     while context.changes.is_enabled()
         && workloads.iter().any(is_waiting)
+        && tokio::time::Instant::now() < end
+    {
+        workload::changes::pause(workload::changes::RETRY_PAUSE).await;
+    }
+}
+
+/// Continues the load until each required operation on members has succeeded. Some end a chain of requests to random
+/// nodes, and the faults of a short episode can break all of its few chains. The checker reports those that never do.
+async fn wait_for_members(context: &Context) {
+    let (board, end) = (
+        &context.members,
+        tokio::time::Instant::now() + SET_UP_WITHIN,
+    );
+    let required = || checker::required_operations(board.has_server_members());
+    while !board.channels().is_empty()
+        && !required().all(|(name, _)| board.has_succeeded(name))
         && tokio::time::Instant::now() < end
     {
         workload::changes::pause(workload::changes::RETRY_PAUSE).await;

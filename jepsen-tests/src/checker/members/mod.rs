@@ -31,6 +31,16 @@ const REQUIRED_WITH_SERVER: [(&str, Property); 2] = [
     ("members_find", Property::P54),
 ];
 
+/// Returns the operations that must succeed in every run.
+pub fn required_operations(
+    has_server_members: bool,
+) -> impl Iterator<Item = (&'static str, Property)> {
+    let with_server = REQUIRED_WITH_SERVER.into_iter();
+    REQUIRED
+        .into_iter()
+        .chain(with_server.filter(move |_| has_server_members))
+}
+
 pub fn check(history: &History, report: &mut Report) {
     if history.members.is_empty() {
         return;
@@ -71,10 +81,7 @@ pub fn check(history: &History, report: &mut Report) {
             report.unchecked.push((Property::P31, why));
         }
     }
-    let with_server = REQUIRED_WITH_SERVER
-        .into_iter()
-        .filter(|_| model.has_server_members());
-    for (name, property) in REQUIRED.into_iter().chain(with_server) {
+    for (name, property) in required_operations(model.has_server_members()) {
         let counts = report.figures.operations.get(name);
         if counts.is_none_or(|counts| counts.ok == 0) {
             let why = format!("no {name} succeeded");

@@ -13,7 +13,7 @@ mod session;
 mod sockets;
 mod user;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::watch;
@@ -54,6 +54,8 @@ pub struct Board {
     heads: Mutex<BTreeMap<String, u64>>,
     /// The list of each user whose `me` socket is open.
     lists: Mutex<BTreeMap<String, Items>>,
+    /// The names of the actions that have succeeded.
+    succeeded: Mutex<BTreeSet<&'static str>>,
 }
 
 /// The parts of a server for members only, besides its private channels.
@@ -108,6 +110,11 @@ impl Board {
 
     pub fn has_server_members(&self) -> bool {
         self.places.get().is_some()
+    }
+
+    /// Takes an operation's name in the report.
+    pub fn has_succeeded(&self, operation: &str) -> bool {
+        lock(&self.succeeded).contains(operation.trim_start_matches("members_"))
     }
 
     /// The lists that the `me` sockets have built, by user.

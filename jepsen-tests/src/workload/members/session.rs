@@ -293,6 +293,9 @@ impl Attempt {
 
     /// Adds the attempt to the history, as one that has just returned.
     pub(super) fn record(self, context: &Context, user: &str, action: Action) {
+        if self.outcome == Outcome::Ok {
+            lock(&context.members.succeeded).insert(action.name());
+        }
         context.recorder.member(Entry {
             user: user.to_owned(),
             node: self.node,
