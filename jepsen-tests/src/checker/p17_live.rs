@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use super::facts::Facts;
 use super::report::{Anomaly, Property, Report};
-use crate::history::{Action, ChannelIx, FaultRecord, History, Nanos, Operation, Outcome};
+use crate::history::{Action, ChannelIx, FaultRecord, History, Nanos, OVERLAP, Operation, Outcome};
 use crate::nemesis::{BIT_FLIPS, FaultKind};
 
 const SECOND: Nanos = 1_000_000_000;
@@ -71,7 +71,7 @@ impl<'h> Health<'h> {
         let spans = history.faults.iter().filter(impairs).map(|fault| {
             let until = fault.ended.unwrap_or(Nanos::MAX).saturating_add(RECOVERY);
             // A fault that was broken off may not have recorded its nodes.
-            let nodes = match fault.nodes.is_empty() {
+            let nodes = match fault.nodes.is_empty() || fault.kind == OVERLAP {
                 true => &history.nodes,
                 false => &fault.nodes,
             };

@@ -26,6 +26,9 @@ pub use recorder::Recorder;
 /// Nanoseconds since the run began.
 pub type Nanos = u64;
 
+/// The kind of an unattended episode's overlapping faults. Replicas move in such a round, so it checks liveness itself.
+pub const OVERLAP: &str = "overlap";
+
 /// One channel of the run, by its place in [`History::channels`].
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

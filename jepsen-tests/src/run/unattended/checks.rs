@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{LOOK_EVERY, repair_within};
 use crate::client::api::Api;
 use crate::client::wire::{ChannelView, ClusterView};
-use crate::history::{History, Outcome};
+use crate::history::{History, OVERLAP, Operation, Outcome};
 use crate::nemesis::flips::reported_files;
 use crate::run::Say;
 use crate::run::ending::{READY_WITHIN, logs, membership};
@@ -38,7 +38,7 @@ pub async fn check_ending(world: &World, context: &Context, settings: &Settings,
     }
 }
 
-async fn scrub(apis: &[Api], within: Duration) -> Result<(), Failure> {
+pub(super) async fn scrub(apis: &[Api], within: Duration) -> Result<(), Failure> {
     let nodes: Vec<u64> = apis.iter().map(Api::node).collect();
     let before = apis[0].cluster().await?;
     apis[0].request_scrub().await?;
@@ -101,11 +101,20 @@ fn are_equal(views: &BTreeMap<u64, ChannelView>) -> Result<(), String> {
     }
 }
 
-/// Finds responses with status 500. Every channel had a good copy, so no request may fail on damage.
+/// Finds responses with status 500. No request may fail on damage, unless faults may have hit all copies of a channel.
 pub fn server_errors(history: &History) -> impl Iterator<Item = String> {
+    let has_copy = |operation: &&Operation| {
+        let mut rounds = history
+            .faults
+            .iter()
+            .filter(|it| it.kind == OVERLAP && it.nodes.len() >= COPIES);
+        !rounds
+            .any(|it| Some(it.began) <= operation.returned && Some(operation.invoked) <= it.ended)
+    };
     history
         .operations
         .iter()
+        .filter(has_copy)
         .filter_map(|operation| match &operation.outcome {
             Outcome::Info {
                 status: Some(500),
@@ -173,7 +182,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::history::{Action, Operation};
+    use crate::history::Action;
 
     /// The log of a node that paused in these seconds.
     fn paused(node: u64, spans: &[(u32, Option<u32>)]) -> (u64, String) {

@@ -1,21 +1,19 @@
 //! An episode in which nobody repairs anything: bits flip, one disk is wiped, and one node dies for good.
 //!
-//! Every group keeps an intact majority:
-//! - A round begins only after the cluster has repaired the previous one.
-//! - A flip at an arbitrary byte can damage any group, so its round has no other flip.
-//! - Flips on several nodes hit blocks that hold one channel each, and a different channel on each node.
-//! - After the death, no flip is arbitrary. A replica that has lost its vote waits for every voter (docs/adr/0012).
+//! It begins with one round of each kind of flip. In the time that remains, most rounds have overlapping faults.
 //!
 //! A large episode also kills and restarts nodes, rests between its rounds, and requests the scrubs that find its flips.
 //!
 //! The episode's clients and checker cover the data. A step that fails is a breach of contract, and ends the script.
 
 mod checks;
+mod overlap;
 mod text;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -63,6 +61,7 @@ const LARGE_REPAIR_WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The delay with which the supervisor starts a process that has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+const EXIT_CODE_REFUSED: i32 = 1;
 /// Short enough that scrubs find many flips before an erasure compacts their files.
 const SCRUB_INTERVAL_MS: u64 = 2_000;
 
@@ -105,7 +104,9 @@ pub(super) async fn run(
     settings: &Settings,
     say: Say<'_>,
 ) -> Vec<FaultRecord> {
+    let may_refuse = &AtomicU64::new(0);
     let mut script = Script {
+        may_refuse,
         world,
         context,
         settings,
@@ -116,7 +117,7 @@ pub(super) async fn run(
     };
     let followed = tokio::select! {
         followed = Box::pin(script.follow(settings.time)) => followed,
-        Err(error) = supervise(world) => Err(error),
+        Err(error) = supervise(world, may_refuse) => Err(error),
     };
     if let Err(error) = followed {
         context.odd(format!("the cluster did not heal itself: {error}"));
@@ -135,10 +136,19 @@ pub(super) async fn run(
     script.records
 }
 
-async fn supervise(world: &World) -> Result<Infallible, Failure> {
+async fn supervise(world: &World, may_refuse: &AtomicU64) -> Result<Infallible, Failure> {
     loop {
         moment(RESTART_DELAY).await;
         world.raise_ended()?;
+        let (cluster, node) = (world.cluster(), may_refuse.load(Ordering::Relaxed));
+        if node != 0
+            && let Some(status) = cluster.exit_status(node)
+        {
+            if status.code() != Some(EXIT_CODE_REFUSED) {
+                return Err(format!("node {node} crashed on a damaged file: {status}").into());
+            }
+            cluster.start_node(node)?;
+        }
     }
 }
 
@@ -148,6 +158,8 @@ struct Script<'a> {
     settings: &'a Settings,
     say: Say<'a>,
     rng: Rng,
+    /// The node that may refuse to start until the others can spare its damaged store, or 0.
+    may_refuse: &'a AtomicU64,
     /// The nodes and names of all flipped files.
     flipped: BTreeSet<(u64, String)>,
     records: Vec<FaultRecord>,
@@ -159,29 +171,24 @@ impl Script<'_> {
         let began = Instant::now();
         let posting = Box::pin(Text::post(self.context, &mut self.rng));
         let text = timeout(STEP_WITHIN, posting).await??;
-        let both = [Round::InText, Round::Anywhere];
-        for round in both {
+        for round in [Round::InText, Round::Anywhere] {
             self.prove(round, &text).await?;
         }
         self.restart_if_large().await?;
-        self.rounds_until(began + time / 3, &both, &text).await?;
+        self.rounds_until(began + time / 3, &text).await?;
         Box::pin(self.wipe_disk()).await?;
-        self.rounds_until(began + time * 2 / 3, &both, &text)
-            .await?;
+        self.rounds_until(began + time * 2 / 3, &text).await?;
         Box::pin(self.lose_node()).await?;
-        self.rounds_until(began + time, &[Round::InText], &text)
-            .await
+        self.rounds_until(began + time, &text).await
     }
 
-    async fn rounds_until(
-        &mut self,
-        end: Instant,
-        rounds: &[Round],
-        text: &Text,
-    ) -> Result<(), Failure> {
+    async fn rounds_until(&mut self, end: Instant, text: &Text) -> Result<(), Failure> {
         while Instant::now() < end {
-            let round = *self.rng.pick(rounds);
-            Box::pin(self.round(round, text)).await?;
+            match self.rng.below(6) {
+                0 => _ = Box::pin(self.round(Round::InText, text)).await?,
+                1 => _ = Box::pin(self.round(Round::Anywhere, text)).await?,
+                _ => Box::pin(self.overlap(text)).await?,
+            }
             self.restart_if_large().await?;
         }
         Ok(())
