@@ -55,6 +55,8 @@ pub struct Problem {
     /// The problem type. Error frames call this field `problem`.
     #[serde(default, rename = "type", alias = "problem")]
     pub kind: String,
+    /// The number of groups that need a node which cannot stop.
+    pub groups: Option<u64>,
     #[serde(skip)]
     pub retry_after: Option<Duration>,
 }

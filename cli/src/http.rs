@@ -145,18 +145,19 @@ impl Node {
         let retry_after = response.headers().get(header::RETRY_AFTER);
         let retry_after_s = retry_after.and_then(|value| value.to_str().ok()?.parse().ok());
         let body = read_body(response).await?;
-        let (kind, detail) = match serde_json::from_slice::<Problem>(&body) {
-            Ok(problem) => (problem.kind, problem.detail),
+        let (kind, detail, groups) = match serde_json::from_slice::<Problem>(&body) {
+            Ok(problem) => (problem.kind, problem.detail, problem.groups),
             Err(_) => {
                 let text = String::from_utf8_lossy(&body);
                 let detail = format!("{status}: {:.EXCERPT_CHARS_MAX$}", text.trim());
-                (String::new(), detail)
+                (String::new(), detail, None)
             }
         };
         Err(Error::Rejected(Problem {
             status: status.as_u16(),
             detail,
             kind,
+            groups,
             retry_after: retry_after_s.map(Duration::from_secs),
         }))
     }

@@ -51,7 +51,8 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         let own = config
             .node(id)
             .expect("loading checks that the node exists");
-        let found = check::files(&config, own, options.join);
+        let mut found = check::files(&config, own, options.join);
+        found.errors.extend(check::store(&config, own));
         errors.add(id, found.errors);
         warnings.add(id, found.warnings);
         // Several nodes need not be on this machine.

@@ -1,4 +1,4 @@
-//! Collects this node's problems. `/api/cluster` and `/metrics` report the same list.
+//! Collects this node's problems, one for each cause. `/api/cluster` and `/metrics` report the same list.
 
 use accord_raft::HealthProblem;
 use accord_raft::ProblemCode;
@@ -9,12 +9,18 @@ use super::app::App;
 pub fn problems(app: &App, status: &Status) -> Vec<HealthProblem> {
     let provider = app.access.keyring.problem().into_iter();
     let names = app.access.trusted().reserved_names.problems().into_iter();
-    let reloads = accord_raft::lock(&app.reloads).problems();
+    let mut reloads = accord_raft::lock(&app.reloads).problems();
+    // The obstacle is checked only while a repair is due, and a compaction may have removed the damage since.
+    let scrub = app.node.scrub_status(status.node);
+    let is_damaged = scrub.is_some_and(|it| it.files_damaged + it.replicas_damaged > 0);
+    reloads.retain(|it| is_damaged || it.0 != ProblemCode::RepairBlocked);
     let own = provider
         .map(|message| (ProblemCode::ProviderUnreachable, message))
         .chain(names.map(|message| (ProblemCode::ReservedName, message)))
         .chain(reloads)
         .chain(app.tls.problems())
         .map(|(code, message)| code.of_node(status.node, message));
-    status.problems.iter().cloned().chain(own).collect()
+    let mut problems = Vec::from_iter(status.problems.iter().cloned().chain(own));
+    ProblemCode::keep_causes(&mut problems, |it| Some((it.code, it.node)));
+    problems
 }

@@ -80,6 +80,14 @@ pub fn files(config: &Config, own: &NodeConfig, join: bool) -> Findings {
     found
 }
 
+/// Returns the reason why a stopped node would refuse its store. [`files`] reports a store of another node.
+pub fn store(config: &Config, own: &NodeConfig) -> Option<String> {
+    let (dir, cluster) = (&own.data_dir, &config.cluster);
+    let exists = accord_raft::check_data_dir(dir, cluster, own.id).ok()?;
+    let checked = exists.then(|| accord_raft::check_store(dir, cluster, own.id))?;
+    checked.err().map(|error| error.to_string())
+}
+
 /// Returns the reasons why the node would not work on this machine, as the current user. They are only warnings,
 /// because a configuration may be checked before it is copied to its machine.
 pub async fn machine(config: &Config, own: &NodeConfig) -> Vec<String> {

@@ -16,6 +16,7 @@
 //! Entries and rows are opaque bytes here. No other crate uses RocksDB.
 
 mod alarm;
+mod check;
 mod chunk;
 mod codec;
 #[cfg(not(feature = "sim"))]
@@ -83,6 +84,7 @@ mod watchdog;
 mod writer;
 
 pub use accord_runtime::EXIT_CODE_FATAL;
+pub use check::check_store;
 pub use damage::{DamageReport, Loss, Repaired};
 pub use data_dir::{SetAsideOutcome, check_data_dir, find_set_aside, set_aside};
 pub use data_dir::{check_unlocked, list_set_aside};

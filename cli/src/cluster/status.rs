@@ -1,5 +1,6 @@
 //! `accord status` and `accord cluster status`: combine the nodes' views of the cluster into one table.
 
+use accord_raft::ProblemCode;
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde::de::IgnoredAny;
@@ -138,10 +139,9 @@ async fn fetch_answer(node: &Node) -> Result<Answer, Error> {
     if let Err(error) = &readiness
         && view.problems.is_empty()
     {
-        view.problem_details = Some(vec![Problem {
-            message: format!("this node is not ready: {error}"),
-            ..Problem::default()
-        }]);
+        let message = format!("this node is not ready: {error}");
+        let problem = ProblemCode::NotReady.of_node(view.node, message);
+        view.problem_details = Some(vec![problem.into()]);
     }
     Ok(Answer {
         view,

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::counted;
 use crate::error::Error;
+use crate::error::Problem;
 use crate::http::Request;
 use crate::nodes::Nodes;
 use crate::output::Output;
@@ -36,6 +37,16 @@ struct Stoppable {
     small_groups: u64,
 }
 
+#[derive(Debug, Serialize)]
+struct Refusal<'a> {
+    stoppable: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<u64>,
+    /// Null if the check could not finish.
+    groups: Option<u64>,
+    reason: &'a str,
+}
+
 pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), Error> {
     let request = Request::get(match options.node {
         Some(node) => format!("stoppable?node={node}"),
@@ -47,8 +58,20 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
         match ask(nodes, &request).await? {
             Ok(found) if began.elapsed() >= options.at_least.unwrap_or_default() => break found,
             Ok(_) => {}
-            Err(needed) if options.wait => line.show(printable(&needed.to_string()), None),
-            Err(needed) => return Err(needed),
+            Err(needed) if options.wait => line.show(printable(&needed.detail), None),
+            Err(needed) => {
+                if output.is_json {
+                    let refusal = Refusal {
+                        stoppable: false,
+                        node: options.node,
+                        groups: needed.groups,
+                        reason: &needed.detail,
+                    };
+                    // The exit code must report the refusal even if the output is closed.
+                    let _ = output.print(&refusal, String::new);
+                }
+                return Err(Error::Rejected(needed));
+            }
         }
         accord_raft::pause(POLL_INTERVAL).await;
     };
@@ -64,13 +87,13 @@ pub async fn run(nodes: &Nodes, output: Output, options: Options) -> Result<(), 
 }
 
 /// Returns the first node's verdict. The inner error is a refusal, which is no reason to ask another node.
-async fn ask(nodes: &Nodes, request: &Request) -> Result<Result<Stoppable, Error>, Error> {
+async fn ask(nodes: &Nodes, request: &Request) -> Result<Result<Stoppable, Problem>, Error> {
     let mut retry = nodes.retry();
     loop {
         match nodes.current().fetch(request).await {
             Ok(response) => return Ok(Ok(response.into_body())),
             Err(Error::Rejected(problem)) if problem.kind == "/problems/not-stoppable" => {
-                return Ok(Err(Error::Rejected(problem)));
+                return Ok(Err(problem));
             }
             Err(error) => retry.wait_after(error).await?,
         }

@@ -1,5 +1,6 @@
 //! The response to `GET /api/cluster`. Fields that older nodes lack are optional.
 
+use accord_raft::HealthProblem;
 use serde::Deserialize;
 use serde::Serialize;
 
@@ -90,6 +91,17 @@ impl View {
 
     pub fn member(&self, id: u64) -> Option<&Member> {
         self.nodes.iter().find(|member| member.id == id)
+    }
+}
+
+impl From<HealthProblem> for Problem {
+    fn from(problem: HealthProblem) -> Problem {
+        Problem {
+            code: Some(problem.code.name().to_owned()),
+            node: problem.node,
+            action: Some(problem.action()),
+            message: problem.message,
+        }
     }
 }
 

@@ -40,6 +40,7 @@ pub use accord_storage::MemoryPool;
 pub use accord_storage::MemoryReservation;
 pub use accord_storage::OpenError;
 pub use accord_storage::check_data_dir;
+pub use accord_storage::check_store;
 pub use accord_storage::list_set_aside;
 pub use accord_transport::NodeId;
 pub use accord_transport::{Encryption, Stream};

@@ -318,6 +318,33 @@ fn status_follows_the_loss_of_nodes() {
 }
 
 #[test]
+fn the_commands_explain_a_node_that_cannot_start() {
+    run(180, async {
+        let cluster = own_cluster(3).await;
+        let config = cluster.config_path(3).to_str().unwrap();
+        let check = ["check", "--node", "3", "--config", config];
+        let ask = async |words: &[&str]| finish(&mut accord(&cluster, words), "").await;
+        stdout(ask(&check).await);
+        cluster.kill(3).unwrap();
+        stdout(ask(&check).await);
+        let database = cluster.data_dir(3).join("db");
+        let manifest = std::fs::read_to_string(database.join("CURRENT")).unwrap();
+        std::fs::write(database.join(manifest.trim()), [7; 100]).unwrap();
+        assert_ends(&ask(&check).await, 1, manifest.trim());
+
+        let refused = wait_until("a refusal in JSON", SOON, || async {
+            let output = ask(&["cluster", "stoppable", "--node", "1", "--json"]).await;
+            let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+            let is_refused = printed["stoppable"] == false && printed["groups"] == 1;
+            (is_refused && output.status.code() == Some(3))
+                .then_some(())
+                .ok_or(format!("{output:?}"))
+        });
+        refused.await.unwrap();
+    });
+}
+
+#[test]
 fn send_and_tail_outlive_their_node_and_a_closed_pipe() {
     run(180, async {
         let cluster = own_cluster(3).await;

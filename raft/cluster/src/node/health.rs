@@ -40,11 +40,10 @@ impl Node {
     }
 }
 
-/// Lists all problems, most urgent first. `not_ready` is the reason why this node cannot serve, if any.
+/// Lists all problems and their consequences, most urgent first. `not_ready` is the reason why this node cannot serve.
 pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec<HealthProblem> {
     let (ctx, own) = (&services.ctx, services.ctx.node());
-    let mut problems =
-        Vec::from_iter(not_ready.map(|why| code_of(why).of_node(own, why.to_string())));
+    let mut problems = Vec::from_iter(not_ready.map(|why| unready(ctx, why)));
     if matches!(not_ready, Some(NotReady::Emptied(_))) {
         // The peers refuse this node, so it knows nothing about them.
         return problems;
@@ -58,7 +57,7 @@ pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec
     problems.extend(
         peers
             .iter()
-            .filter_map(|peer| missing_peer(ctx, peer, held_by(peer.node()))),
+            .filter_map(|peer| missing_peer(services, peer, held_by(peer.node()))),
     );
     if not_ready.is_none() {
         problems
@@ -92,7 +91,9 @@ pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec
         !replacements.contains_key(node)
     }));
     for (node, replacement) in &replacements {
-        problems.push(dead::describe(ctx, *node, replacement));
+        let mut problem = dead::describe(ctx, *node, replacement);
+        problem.message += &link_error(ctx, *node);
+        problems.push(problem);
     }
     let stuck = services.moves.board.problems().into_iter();
     problems.extend(stuck.map(|it| ProblemCode::MovesStuck.of_cluster(it)));
@@ -103,11 +104,29 @@ pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec
     problems
 }
 
+fn unready(ctx: &Context, why: &NotReady) -> HealthProblem {
+    let awaited: &[NodeId] = match why {
+        NotReady::Alone(nodes) => nodes,
+        NotReady::Restored(missing) => &missing.nodes,
+        _ => &[],
+    };
+    let errors = String::from_iter(awaited.iter().map(|node| link_error(ctx, *node)));
+    code_of(why).of_node(ctx.node(), format!("{why}{errors}"))
+}
+
+/// Returns the reason why a node is unreachable, as the end of a message.
+fn link_error(ctx: &Context, node: NodeId) -> String {
+    let why = ctx.peer(node).and_then(|peer| peer.last_error());
+    why.map(|why| format!(" ({why})")).unwrap_or_default()
+}
+
 fn code_of(why: &NotReady) -> ProblemCode {
     match why {
         NotReady::Emptied(_) => ProblemCode::NodeEmptied,
         NotReady::Draining => ProblemCode::NodeDraining,
-        NotReady::Alone(_) | NotReady::NoMajority { .. } => ProblemCode::NoMajority,
+        NotReady::Leaving => ProblemCode::NodeLeaving,
+        NotReady::Alone(_) | NotReady::Restored(_) => ProblemCode::ClusterIncomplete,
+        NotReady::NoMajority { .. } => ProblemCode::NoMajority,
         NotReady::Unreached(_) => ProblemCode::NodeUnreached,
         NotReady::Behind => ProblemCode::NodeCatchingUp,
         NotReady::Recovering { .. } => ProblemCode::NodeRecovering,
@@ -115,16 +134,14 @@ fn code_of(why: &NotReady) -> ProblemCode {
         NotReady::Repairing => ProblemCode::Repairing,
         NotReady::Stopping
         | NotReady::Joining(_)
-        | NotReady::Leaving
-        | NotReady::Restored(_)
         | NotReady::NoLeader
         | NotReady::LeaderDown(_)
         | NotReady::NoNodes => ProblemCode::NotReady,
     }
 }
 
-fn missing_peer(ctx: &Context, peer: &Peer, held: u64) -> Option<HealthProblem> {
-    let node = peer.node();
+fn missing_peer(services: &Services, peer: &Peer, held: u64) -> Option<HealthProblem> {
+    let (ctx, node) = (&services.ctx, peer.node());
     let Some(since_ms) = peer.away_since_ms() else {
         let message = peer
             .recovers()
@@ -141,7 +158,11 @@ fn missing_peer(ctx: &Context, peer: &Peer, held: u64) -> Option<HealthProblem> 
         is_calling,
         why: peer.last_error(),
     };
-    Some(code.of_node(node, missing(node, state, held)))
+    let mut message = missing(node, state, held);
+    if services.scrub.has_reported_damage(node) {
+        message += ". It had damaged data, and may be restarting for a repair";
+    }
+    Some(code.of_node(node, message))
 }
 
 fn low_disk(ctx: &Context, node: NodeId, held: u64) -> Option<HealthProblem> {
@@ -164,8 +185,8 @@ fn absent_newcomers(
 ) -> impl Iterator<Item = HealthProblem> {
     let joining = ctx.roster.view().nodes(|state| state == NodeState::Joining);
     joining.into_iter().filter(is_new).filter_map(|node| {
-        let peer = ctx.peer(node).filter(|peer| !peer.is_up())?;
-        let why = peer.last_error().map(|why| format!(" ({why})")).unwrap_or_default();
+        ctx.peer(node).filter(|peer| !peer.is_up())?;
+        let why = link_error(ctx, node);
         let message = format!(
             "node {node} was added and has not connected: start it with --join, or undo that with `accord cluster \
              remove {node}`{why}"

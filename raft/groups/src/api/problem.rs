@@ -27,6 +27,87 @@ impl ProblemCode {
             message,
         }
     }
+
+    pub fn named(name: &str) -> Option<ProblemCode> {
+        Self::ALL.iter().copied().find(|code| code.name() == name)
+    }
+
+    /// Removes the problems that another one explains or repeats. `identify` returns a problem's code, if that is known,
+    /// and its node. A problem that outlasts its presumed cause appears then.
+    pub fn keep_causes<T>(
+        problems: &mut Vec<T>,
+        identify: impl Fn(&T) -> Option<(ProblemCode, Option<NodeId>)>,
+    ) {
+        let known = |problems: &[T]| Vec::from_iter(problems.iter().filter_map(&identify));
+        let all = known(problems);
+        problems.retain(|problem| {
+            identify(problem).is_none_or(|(code, node)| {
+                !all.iter()
+                    .any(|it| it.1 == node && it.0.effects_on_its_node().contains(&code))
+            })
+        });
+        let (causes, mut kept) = (known(problems), Vec::new());
+        problems.retain(|problem| {
+            let Some((code, node)) = identify(problem) else {
+                return true;
+            };
+            let is_repeated = |it: &(ProblemCode, _)| it.0 == code && code.repeats(it.1 == node);
+            let is_effect = causes
+                .iter()
+                .any(|it| it.0.effects_on_all_nodes().contains(&code));
+            let is_kept = !is_effect && !kept.iter().any(is_repeated);
+            kept.extend(is_kept.then_some((code, node)));
+            is_kept
+        });
+    }
+
+    /// No chain of effects returns to its start.
+    fn effects_on_its_node(self) -> &'static [ProblemCode] {
+        use ProblemCode::*;
+        match self {
+            NodeEmptied => &[
+                NodeDown,
+                NodeUnreached,
+                ReplacementBlocked,
+                NodeReplacing,
+                NodeReplaced,
+            ],
+            NodeNotJoined => &[NodeDown, NotReady, ClusterIncomplete],
+            NodeReplacing | NodeReplaced | ReplacementBlocked => {
+                &[NodeDown, NotReady, NodeCatchingUp]
+            }
+            NodeUnreached => &[NodeDown, NoMajority, NotReady, NodeCatchingUp],
+            ChannelsLost | Repairing => &[NodeRecovering, NodeCatchingUp],
+            RepairBlocked => &[DataDamaged, ReloadFailed],
+            DataDamaged | DiskFull => &[NodeCatchingUp],
+            NodeRecovering => &[NodeCatchingUp, NotReady],
+            _ => &[],
+        }
+    }
+
+    fn effects_on_all_nodes(self) -> &'static [ProblemCode] {
+        use ProblemCode::*;
+        match self {
+            ClusterIncomplete => &[NodeDown, NodeUnreached, NoMajority],
+            ChannelsLost => &[NoMajority],
+            Repairing | NodeRecovering | NodeCatchingUp => &[Comparing],
+            _ => &[],
+        }
+    }
+
+    /// Whether a second problem with this code needs no action of its own.
+    fn repeats(self, is_same_node: bool) -> bool {
+        use ProblemCode::*;
+        match self {
+            ClusterIncomplete | NoMajority | ChannelsLost | ReplicationMismatch | MovesStuck
+            | ProviderUnreachable | PlainPeers => true,
+            // Every node lists all names.
+            ReservedName => !is_same_node,
+            // Each is about another port, link, group or setting.
+            Certificate | LinkSaturated | NoIntactCopy | ReplicasDiffer | SettingsDiffer => false,
+            _ => is_same_node,
+        }
+    }
 }
 
 impl HealthProblem {
@@ -65,37 +146,91 @@ macro_rules! codes {
 
 codes! {
     NotReady "not-ready": "Send clients to other nodes. If this lasts, read the log of node {node}.",
-    NodeDown "node-down": "Stop no other node. Start node {node}, or check its log and its peer port. If its disk or machine is lost, see docs/operate/recovery.md.",
-    NodeUnreached "node-unreached": "Let all nodes connect to the peer port of node {node}.",
+    ClusterIncomplete "cluster-incomplete": "Start every node, and let all nodes connect to each other's peer ports.",
+    NodeDown "node-down": "Stop no other node. Start node {node}. If it exits, take the step at the end of its log. If it runs, check its peer port. If its disk or machine is lost, see docs/operate/recovery.md.",
+    NodeUnreached "node-unreached": "If node {node} is refused, take the step in the message. Otherwise let it and the other nodes connect: check their peer addresses, firewalls and certificates.",
     NodeEmptied "node-emptied": "Mount the disk of node {node} and restart it. If the disk is lost, run `accord rejoin --config FILE --node {node}` on its machine, as the node's user.",
     NodeRecovering "node-recovering": "Keep all other nodes running until node {node} has copied its data.",
     NodeCatchingUp "node-catching-up": "Stop no other node until node {node} has caught up.",
     Comparing "comparing": "Stop no node until the comparison has ended.",
     NodeDraining "node-draining": "After the maintenance, run `accord cluster undrain {node}`.",
-    NodeNotJoined "node-not-joined": "Start node {node} with --join.",
-    NodeReplacing "node-replacing": "Wait for the moves. `accord cluster moves` shows their progress.",
+    NodeLeaving "node-leaving": "Keep node {node} running until it exits. `accord cluster moves` shows the progress.",
+    NodeNotJoined "node-not-joined": "Start node {node} with --join. If it runs, check its log and its peer port.",
+    NodeReplacing "node-replacing": "Stop no other node, and wait for the moves. `accord cluster moves` shows their progress.",
     NodeReplaced "node-replaced": "Start node {node}, or run `accord cluster remove {node}`.",
-    ReplacementBlocked "replacement-blocked": "Start node {node}, or provide another one with `accord cluster add`.",
+    ReplacementBlocked "replacement-blocked": "Stop no other node. Start node {node}. If it is gone for good, follow \"Replacing a node\" in docs/operate/nodes.md.",
     NodeSlow "node-slow": "Check the disk, the CPU and the network of node {node}.",
-    NoMajority "no-majority": "Start or reconnect the missing nodes. If their disks are lost, see docs/operate/recovery.md.",
+    NoMajority "no-majority": "Start or reconnect the missing nodes, and free any full disk. If their disks are lost, see docs/operate/recovery.md.",
     ChannelsLost "channels-lost": "Start any node that is down. If all run, follow \"Recovering individual channels\" in docs/operate/recovery.md.",
     DiskLow "disk-low": "Enlarge the disk of node {node}, or free space on it.",
     DiskFull "disk-full": "Enlarge the disk of node {node}, or free space on it.",
     LinkSaturated "link-saturated": "Add bandwidth, or lower cluster.move_mb_per_second during moves.",
     ClockOff "clock-off": "Fix the time synchronization of node {node}.",
-    DataDamaged "data-damaged": "Start any node that is down, and keep all running, so that node {node} can repair itself. Then check its disk.",
+    DataDamaged "data-damaged": "Keep all nodes running, so that node {node} can repair itself. Its log says what the repair waits for. Then check its disk.",
     Repairing "repairing": "Keep all other nodes running until node {node} has fetched its replicas.",
-    RepairBlocked "repair-blocked": "Fix what `accord check` reports on node {node}.",
+    RepairBlocked "repair-blocked": "Fix what `accord check` reports on node {node}. It tries again within ten minutes.",
     NoIntactCopy "no-intact-copy": "Start any node that is down. If all run, follow \"When no copy is intact\" in docs/operate/recovery.md.",
     ReplicasDiffer "replicas-differ": "Follow \"When replicas differ\" in docs/operate/recovery.md.",
     ReplicationMismatch "replication-mismatch": "Run `accord cluster rebalance`.",
-    MovesStuck "moves-stuck": "`accord cluster moves` lists the moves and their obstacles.",
+    MovesStuck "moves-stuck": "Remove that obstacle, and the moves continue. `accord cluster moves` lists those that have begun.",
     RestorePaused "restore-paused": "Check the restored data, and then run `accord cluster resume`.",
     SettingsDiffer "settings-differ": "Give all nodes the same cluster.toml and secrets. Reload the changed nodes, and restart those that then ask for it.",
-    ReloadFailed "reload-failed": "Fix what `accord check` reports on node {node}, and reload it.",
-    RestartNeeded "restart-needed": "Restart node {node}.",
-    ProviderUnreachable "provider-unreachable": "Check auth.jwks_url, and that node {node} can connect to it.",
+    ReloadFailed "reload-failed": "Fix what this message and `accord check` report on node {node}, and reload it.",
+    RestartNeeded "restart-needed": "Run `accord cluster stoppable --node {node} --wait`, and then restart node {node}.",
+    ProviderUnreachable "provider-unreachable": "Check auth.jwks_url, and that every node can connect to it.",
     ReservedName "reserved-name": "Set auth.reserve_names on all nodes, and restart them one at a time.",
     Certificate "certificate": "Install a valid certificate and its key on node {node}.",
-    PlainPeers "plain-peers": "Once all nodes use TLS, remove tls.peer.allow_plain and restart node {node}.",
+    PlainPeers "plain-peers": "Once all nodes use TLS, remove tls.peer.allow_plain on all of them, and restart them one at a time.",
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ProblemCode::*;
+    use super::*;
+
+    fn causes(problems: &[(ProblemCode, NodeId)]) -> Vec<(ProblemCode, NodeId)> {
+        let mut problems = problems.to_vec();
+        ProblemCode::keep_causes(&mut problems, |it| Some((it.0, Some(it.1))));
+        problems
+    }
+
+    #[test]
+    fn one_cause_is_one_problem() {
+        for problems in [
+            &[(ReplacementBlocked, 3), (NodeDown, 3)][..],
+            &[(Repairing, 1), (Repairing, 1), (NodeRecovering, 1)],
+            &[(RepairBlocked, 2), (DataDamaged, 2), (NodeCatchingUp, 2)],
+            &[(ChannelsLost, 4), (ChannelsLost, 5), (NodeRecovering, 5)],
+            &[
+                (ClusterIncomplete, 1),
+                (ClusterIncomplete, 2),
+                (NodeDown, 3),
+            ],
+        ] {
+            assert_eq!(causes(problems), problems[..1]);
+        }
+    }
+
+    #[test]
+    fn separate_causes_stay() {
+        for problems in [
+            [(ReplacementBlocked, 3), (NodeDown, 2)],
+            [(DiskFull, 1), (DiskFull, 2)],
+            [(Certificate, 1), (Certificate, 1)],
+        ] {
+            assert_eq!(causes(&problems), problems);
+        }
+        let stray = [(NodeNotJoined, 4), (NodeDown, 3), (ClusterIncomplete, 4)];
+        assert_eq!(causes(&stray), stray[..2]);
+    }
+
+    #[test]
+    fn problems_never_hide_each_other() {
+        let mut left = Vec::from_iter(ProblemCode::ALL.iter().map(|code| (*code, 1)));
+        while !left.is_empty() {
+            let shown = causes(&left);
+            assert!(!shown.is_empty(), "{left:?}");
+            left.retain(|it| !shown.contains(it));
+        }
+    }
 }

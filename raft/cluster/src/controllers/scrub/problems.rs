@@ -21,19 +21,25 @@ impl Scrub {
         let (mut without_copy, mut diverged) =
             (BTreeSet::new(), BTreeMap::<u64, BTreeSet<NodeId>>::new());
         let mut problems = Vec::new();
-        for (node, report) in self.reports() {
+        for (node, mut report) in self.reports() {
+            // A node lists a deleted channel until it plans its repair again.
+            let is_needed = |id: &u64| self.groups.is_deleted(GroupId(*id)) != Ok(true);
+            report.without_copy.retain(is_needed);
             let Report {
                 files_damaged: files,
                 groups_damaged: damaged,
                 groups_set_aside: set_aside,
                 ..
             } = report;
-            if files > 0 || damaged > 0 {
+            // A node that is down, or lacks intact copies, repairs nothing. Other problems report those causes.
+            let lacks_copies = report.without_copy.len() as u64 >= (damaged + set_aside).max(1);
+            let can_repair = self.ctx.is_up(node) && !lacks_copies;
+            if can_repair && (files > 0 || damaged > 0) {
                 let message =
                     format!("node {node} has damaged data (files: {files}, replicas: {damaged})");
                 problems.push(ProblemCode::DataDamaged.of_node(node, message));
             }
-            if set_aside > 0 {
+            if can_repair && set_aside > 0 {
                 let message = format!(
                     "node {node} is fetching damaged replicas from its peers ({set_aside} left)"
                 );
@@ -57,6 +63,11 @@ impl Scrub {
             ))
         }));
         problems
+    }
+
+    pub(crate) fn has_reported_damage(&self, node: NodeId) -> bool {
+        self.report_of(node)
+            .is_some_and(|it| it.files_damaged + it.groups_damaged > 0)
     }
 
     /// Whether a node has found a group damaged, and no intact replica of it.
