@@ -3,8 +3,8 @@
 //! Each node checks its own replicas that have an agenda, and wakes only those with such a job. This is best effort, so
 //! the executor checks a job again when it is due.
 //!
-//! Invariant: a job is cancelled only if the ban or the deletion was still in force after the job was read. A late request
-//! therefore spares the jobs that follow the end of a ban.
+//! A late request must spare the jobs that follow the end of a ban. So a node reads the directory after the jobs, and stops
+//! if that confirms the end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -97,9 +97,9 @@ pub(crate) async fn serve(
             .map_err(Rejection::of)?;
         if !found.is_empty() {
             let directory = groups.directory();
-            directory.is_caught_up().await.map_err(Rejection::of)?;
+            let is_current = directory.is_caught_up().await.is_ok();
             let is_in_force = selection.is_in_force(&groups.ctx.directory_rows());
-            if !is_in_force.map_err(Rejection::of)? {
+            if is_current && matches!(is_in_force, Ok(false)) {
                 return Ok(());
             }
             commit_all(&groups, found).await;
