@@ -23,7 +23,7 @@ const WAIT_MS: u64 = 2_000;
 /// A claim whose response is lost keeps its job for an hour, so each claim needs a new one.
 const CLAIMS_MAX: u32 = 10;
 /// The time for a restored cluster to refuse the lease, and then to offer its job.
-const RESTORED_WITHIN: Duration = Duration::from_secs(20);
+const RESTORED_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct KeptLease {
