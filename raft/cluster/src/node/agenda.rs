@@ -349,7 +349,7 @@ impl Node {
             post,
             due_ms: deliver_at_ms,
             fence: self.fence(),
-            call: draft.call.as_ref().map(|it| post::call(it, Fence::NONE)),
+            call: (draft.call.as_ref()).map(|it| Box::new(post::call(it, Fence::NONE))),
         };
         let extended = Extended { base, extras };
         let scheduled = if needs_grant && self.feature_level() >= GrantedSchedule::LEVEL {

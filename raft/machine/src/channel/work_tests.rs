@@ -654,7 +654,7 @@ fn a_job_has_the_fence_of_its_call_or_of_its_scheduled_message() {
         post: with_id(id),
         due_ms: 5,
         fence: Fence { next_task: 7 },
-        call: Some(call(0)),
+        call: Some(Box::new(call(0))),
     });
     assert!(codec::encode(&scheduled).ends_with(&[5, 0xff, 12, 1, 7, 1, 1, b'b', 8, 1]));
     channel.run::<Schedule<'_>>(scheduled).unwrap();

@@ -157,7 +157,7 @@ impl Schedules {
             username: post.username.to_owned(),
             body: post.body.to_owned(),
             reply_to: post.reply_to,
-            call: schedule.call.map(|call| AgentCallRow {
+            call: schedule.call.as_ref().map(|call| AgentCallRow {
                 agent: call.agent.to_owned(),
                 attempts_max: call.attempts_max,
                 is_external: call.is_external,

@@ -114,7 +114,7 @@ fn schedule(id: u8, due_ms: u64, key: Option<&str>, call: bool) -> Command<'_> {
     Command::Schedule(Schedule {
         post: post(id, key),
         due_ms,
-        call: call.then_some(CALL),
+        call: call.then(|| Box::new(CALL)),
         fence: Fence::NONE,
     })
 }
@@ -385,7 +385,7 @@ fn outward_jobs_leave_capacity_for_others() {
         Command::Schedule(Schedule {
             post,
             due_ms: 6,
-            call,
+            call: call.map(Box::new),
             fence: Fence::NONE,
         })
     };

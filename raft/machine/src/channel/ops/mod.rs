@@ -289,7 +289,7 @@ mod tests {
             Command::Schedule(Schedule {
                 post: post(),
                 due_ms: 300,
-                call,
+                call: Option::map(call, Box::new),
                 fence: Fence::NONE,
             })
         };

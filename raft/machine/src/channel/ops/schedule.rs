@@ -19,8 +19,8 @@ pub struct Schedule<'a> {
     /// The due time, in Unix milliseconds by the channel's clock.
     pub due_ms: u64,
     pub fence: Fence,
-    /// The job to create on delivery, if the message is an agent command.
-    pub call: Option<AgentCall<'a>>,
+    /// The job to create on delivery, if the message is an agent command. The box keeps all commands small.
+    pub call: Option<Box<AgentCall<'a>>>,
 }
 
 /// The id and due time of a scheduled message.
