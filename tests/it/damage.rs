@@ -47,10 +47,14 @@ pub async fn fill(cluster: &Cluster, channels: u64) -> Vec<Filled> {
 
 /// Flips a bit in every copy of a message in a node's table files. A second call undoes that.
 fn flip(data_dir: &Path, message: &Message) {
-    flip_text(data_dir, &message.message.as_bytes()[100..130]);
+    // A compressed block has only some parts of the text unchanged.
+    let mut parts = message.message.as_bytes()[100..].chunks_exact(30);
+    let is_found = parts.any(|part| flip_text(data_dir, part));
+    assert!(is_found, "the message is in no file");
 }
 
-fn flip_text(data_dir: &Path, wanted: &[u8]) {
+/// Returns whether any file has the text.
+fn flip_text(data_dir: &Path, wanted: &[u8]) -> bool {
     let mut flips = 0;
     for file in std::fs::read_dir(data_dir.join("db")).unwrap() {
         let path = file.unwrap().path();
@@ -63,7 +67,7 @@ fn flip_text(data_dir: &Path, wanted: &[u8]) {
             flips += 1;
         }
     }
-    assert!(flips > 0, "the message is in no file");
+    flips > 0
 }
 
 /// Restarts a node with a flipped bit, so that no cache hides it.

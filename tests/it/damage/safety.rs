@@ -111,7 +111,8 @@ fn a_directory_that_is_damaged_on_every_node_stays_in_use_until_each_row_has_a_c
         }
         let filled = fill(&cluster, 1).await.remove(0);
         let flip = |node: u64, name: usize| {
-            flip_text(cluster.data_dir(node), &names[name].as_bytes()[30..60]);
+            let text = &names[name].as_bytes()[30..60];
+            assert!(flip_text(cluster.data_dir(node), text));
         };
         for node in cluster.ids() {
             cluster.stop(node, SOON).await.unwrap();
