@@ -36,7 +36,7 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const UNDO_WITHIN: Duration = Duration::from_secs(120);
 /// Clients end within their longest wait for an answer.
 const CLIENTS_END_WITHIN: Duration = Duration::from_secs(30);
-const SET_UP_WITHIN: Duration = Duration::from_secs(30);
+const SET_UP_WITHIN: Duration = Duration::from_secs(60);
 /// How many of a hundred calls the agent's server lets fail.
 const FAILING_PERCENT: u64 = 50;
 /// Attempts to make the run's server and channels.

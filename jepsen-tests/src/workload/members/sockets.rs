@@ -67,12 +67,14 @@ async fn follow(mut client: Client, channel: &ChannelRef) {
 /// Keeps the user's list current until the run is done. The last socket stays open after the load.
 pub(super) async fn follow_list(mut client: Client) {
     let (context, rng, user) = (&client.context, &mut client.rng, &client.name);
-    if channels(context).await.is_none() {
-        return;
-    }
-    let session = Session::new(context, user);
+    let mut created = context.members.channels.subscribe();
     let (mut phase, mut loading) = (context.phase.clone(), context.phase.clone());
     let following = async {
+        // A slow cluster may create the channels after the load has ended. The lists are checked all the same.
+        if created.wait_for(|it| !it.is_empty()).await.is_err() {
+            return;
+        }
+        let session = Session::new(context, user);
         loop {
             let (node, lifetime) = (context.pick_node(rng), between_ms(LIFETIME_MS, rng));
             let expiry = async {
