@@ -79,7 +79,7 @@ pub async fn flip_while_stopped(cluster: &Cluster, node: u64, message: &Message)
 }
 
 /// Breaks a node's configuration, so that it postpones its repair. Returns the function that restores the file.
-fn prevent_restart(cluster: &Cluster, node: u64) -> impl FnOnce() {
+pub fn prevent_restart(cluster: &Cluster, node: u64) -> impl FnOnce() {
     // The harness starts each node with a copy of its file.
     let mut path = cluster.config_path(node).as_os_str().to_owned();
     path.push(".started");

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::restoring::{moment, texts};
 use super::{Backups, overview, time_text, unused_cluster};
 use crate::client_commands::{accord, assert_ends, finish, stdout};
-use crate::damage::{fill, flip_while_stopped};
+use crate::damage::{fill, flip_while_stopped, prevent_restart};
 use crate::erasure::{delete, path_of, text, wait_for_files};
 use crate::support::{SOON, options, own_cluster, run, started};
 
@@ -169,7 +169,11 @@ fn a_damaged_channel_is_named_and_stops_nothing_else() {
         assert!(status.starts_with("Deleting: scanned 1 of 2"), "{status}");
         assert!(status.contains(&lost.channel), "{status}");
 
+        // The counts of a queued deletion are only in memory, and would not survive the repair (docs/adr/0057).
+        let allow_restart = prevent_restart(&cluster, 1);
         delete(&api, &path_of(lost)).await;
+        while !stdout(typed("user delete eve --status").await).starts_with("Deleted") {}
+        allow_restart();
         let finished = stdout(typed("user delete eve --status --wait").await);
         assert!(finished.starts_with("Deleted and erased 1 message,"));
         backups.create(&cluster).await;
