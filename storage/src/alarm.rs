@@ -1,14 +1,15 @@
 //! Decides what follows a storage error.
 //!
 //! After a failed write, this node's responses are unreliable, so the `on_fatal` handler is called, at most once. A
-//! failed read of a group is only recorded. Everything depends on the node's metadata, and a start on group 0, which
-//! lists the peers. So a failed read of those restarts the process for a repair, or else is fatal too.
+//! failed read of a group is only recorded. Everything depends on the node's metadata, so a failed read of that restarts
+//! the process for a repair. A start that cannot read group 0 halts it, or fails if no peer could repair it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::damage::Damage;
 use crate::error::Error;
+use crate::label::Label;
 use crate::options::Options;
 use crate::store::Store;
 use crate::types::GroupId;
@@ -40,7 +41,7 @@ impl Alarm {
             on_fatal: options.on_fatal.clone(),
             restart: options.restart,
             may_restart: AtomicBool::new(true),
-            damage: Damage::load(options.dir.clone()),
+            damage: Damage::load(options.dir.clone(), Label::of(options)),
             open: AtomicBool::new(false),
             has_started: AtomicBool::new(false),
             raised: Mutex::new(false),
@@ -88,18 +89,18 @@ impl Alarm {
             return;
         }
         damage.record(group, file, error);
-        let is_repairable = match group {
+        match group {
             Some(DIRECTORY) if !self.inner.has_started.load(Ordering::Relaxed) => {
-                damage.has_peers()
+                if self.inner.restart.is_some() && damage.has_peers() && damage.halt(DIRECTORY) {
+                    return;
+                }
             }
             Some(_) => return,
-            None => file.is_some(),
-        };
-        let files = Vec::from_iter(file.map(str::to_owned));
-        let groups = Vec::from_iter(group.filter(|_| file.is_none()));
-        if let Some(restart) = self.inner.restart.filter(|_| is_repairable)
+            None => {}
+        }
+        if let (Some(restart), Some(file), None) = (self.inner.restart, file, group)
             && self.inner.may_restart.load(Ordering::Relaxed)
-            && damage.schedule(&files, &groups).is_ok()
+            && damage.schedule(&[file.to_owned()], &[]).is_ok()
         {
             tracing::error!(%error, "restarting at once, because the node cannot work without the damaged data");
             restart();
@@ -107,14 +108,13 @@ impl Alarm {
         tracing::error!(%error, "stored data is damaged");
         self.raise(&format!(
             "stored data is damaged, so this node must not serve: {error}. If it fails again after a restart, \
-             run `accord rejoin` for it"
+             put the intact file back, or run `accord rejoin` for it. Without other nodes, restore a backup"
         ));
     }
 }
 
 impl Store {
-    /// Declares that the node can reach its peers. From now on, a failed read of group 0 is only recorded, so that the
-    /// node can look for an intact copy before it gives up its own.
+    /// From now on, a failed read of group 0 is only recorded, like that of any group.
     pub fn finish_start(&self) {
         self.core()
             .alarm

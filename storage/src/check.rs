@@ -3,27 +3,33 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use crate::damage::{Ledger, ledger};
+use crate::damage::Ledger;
 use crate::error::OpenError;
+use crate::label::Label;
 use crate::options::Options;
-use crate::store::DATABASE;
-use crate::{edge, engine, mark};
+use crate::store::{DATABASE, find_mark};
+use crate::{edge, engine};
 
 /// Checks the existing store in `dir`, and changes no file. An open store passes, because its files are changing.
 ///
 /// # Errors
 /// The reason why a start would refuse the store.
 pub fn check_store(dir: &Path, cluster: &str, node: u64) -> Result<(), OpenError> {
+    check_store_with(&Options::for_inspection(dir, cluster, node))
+}
+
+/// Works like [`check_store`], for a start with `options`.
+///
+/// # Errors
+/// The reason why that start would refuse the store.
+pub fn check_store_with(options: &Options) -> Result<(), OpenError> {
+    let dir = &options.dir;
     if is_open(dir) {
         return Ok(());
     }
-    let mark = mark::find(dir).map_err(|source| OpenError::Io {
-        path: dir.to_path_buf(),
-        source,
-    })?;
-    let ledger = Ledger::decode(&edge::read_file(dir, ledger::NAME));
-    let options = Options::for_inspection(dir, cluster, node);
-    match engine::inspect(&dir.join(DATABASE), &options, mark, &ledger) {
+    let mark = find_mark(options)?;
+    let ledger = Ledger::decode(&edge::read_ledger(dir, &Label::of(options)));
+    match engine::inspect(&dir.join(DATABASE), options, mark, &ledger) {
         // Holding the lock meanwhile would keep the node from starting.
         Err(error) if !is_open(dir) => Err(error),
         _ => Ok(()),

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - A read returns correct data or an error, so a damaged group stays usable until it is set aside.
-//! - A failed read of the node's metadata does not return, nor does one of group 0 before [`Store::finish_start`].
+//! - A failed read of the node's metadata does not return.
 //! - No data of a group that is set aside is deleted before [`Store::finish_repair`].
 
 mod excerpt;
@@ -29,6 +29,7 @@ use crate::engine::{Family, Step};
 use crate::error::Error;
 use crate::group::Group;
 use crate::keys;
+use crate::label::Label;
 use crate::store::Store;
 use crate::types::GroupId;
 pub use excerpt::{Excerpt, Wanted};
@@ -38,7 +39,7 @@ pub use scrub::Verdict;
 pub(crate) use scrub::check_background_errors;
 pub use set_aside::{Loss, Repaired};
 
-const HAS_PEERS_FACT: &str = "has peers";
+pub(crate) const HAS_PEERS_FACT: &str = "has peers";
 
 /// The damage that a store knows of.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,6 +61,7 @@ pub struct DamageReport {
 
 pub struct Damage {
     dir: PathBuf,
+    owner: Label,
     /// False while the store knows of no damaged group, so that checks take no lock.
     has_groups: AtomicBool,
     state: Mutex<State>,
@@ -84,13 +86,14 @@ struct State {
 }
 
 impl Damage {
-    pub fn load(dir: PathBuf) -> Damage {
+    pub fn load(dir: PathBuf, owner: Label) -> Damage {
         let state = State {
-            ledger: Ledger::decode(&edge::read_file(&dir, LEDGER)),
+            ledger: Ledger::decode(&edge::read_ledger(&dir, &owner)),
             ..State::default()
         };
         Damage {
             dir,
+            owner,
             has_groups: AtomicBool::new(false),
             state: Mutex::new(state),
             has_peers: AtomicBool::new(false),
@@ -147,7 +150,7 @@ impl Damage {
     fn save(&self) -> Result<(), Error> {
         let _saving = self.saving.lock();
         let text = self.state().ledger.encode();
-        edge::replace_file(&self.dir, LEDGER, &text)
+        edge::write_ledger(&self.dir, &self.owner, &text)
             .map_err(|error| Error::Read(format!("the file `{LEDGER}` cannot be written: {error}")))
     }
 
@@ -174,7 +177,7 @@ impl Damage {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn halt(&self, id: GroupId) -> bool {
+    pub fn halt(&self, id: GroupId) -> bool {
         // A scrub may clear the damage between the two checks.
         self.inspect(|state| state.damaged.contains(&id))
             && self.change(|state| {

@@ -5,12 +5,14 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use accord_runtime::vital;
 use tokio::sync::oneshot;
 
 use super::LOCK;
 use crate::core::Core;
+use crate::damage::ledger;
 use crate::error::{Error, OpenError};
 use crate::label::Label;
 use crate::queue::Op;
@@ -18,6 +20,9 @@ use crate::space::{self, Space};
 use crate::store::Store;
 use crate::watchdog;
 use crate::writer;
+
+/// `accord check` takes the lock for an instant, to see whether the store is open.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Wakes the writer when a write is queued.
 pub type WriterSignal = std::sync::Condvar;
@@ -57,7 +62,13 @@ pub fn lock(dir: &Path) -> Result<Lock, OpenError> {
         .truncate(false)
         .write(true)
         .open(&path);
-    let locked = file.map(|file| file.try_lock().map(|()| file));
+    let locked = file.map(|file| {
+        let retry = |_| {
+            thread::sleep(LOCK_RETRY_DELAY);
+            file.try_lock()
+        };
+        file.try_lock().or_else(retry).map(|()| file)
+    });
     match locked {
         Ok(Ok(file)) => Ok(Lock(file)),
         Ok(Err(TryLockError::WouldBlock)) => Err(OpenError::Locked {
@@ -74,18 +85,19 @@ pub fn write_label(dir: &Path, label: &Label) {
     }
 }
 
-/// Returns the text of a file in the data directory, which is empty if the file cannot be read.
-pub fn read_file(dir: &Path, name: &str) -> String {
-    String::from_utf8_lossy(&fs::read(dir.join(name)).unwrap_or_default()).into_owned()
+/// Returns the text of the ledger, which is empty if the file cannot be read.
+pub fn read_ledger(dir: &Path, owner: &Label) -> String {
+    let bytes = fs::read(dir.join(ledger::NAME)).unwrap_or_default();
+    ledger::unseal(&String::from_utf8_lossy(&bytes), owner)
 }
 
-/// Replaces a file in the data directory, atomically and durably. Deletes it if `text` is empty.
-pub fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let path = dir.join(name);
+/// Replaces the ledger, atomically and durably. Deletes it if `text` is empty.
+pub fn write_ledger(dir: &Path, owner: &Label, text: &str) -> io::Result<()> {
+    let path = dir.join(ledger::NAME);
     if !text.is_empty() {
         let temporary = path.with_extension("new");
         let mut file = File::create(&temporary)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(ledger::seal(text, owner).as_bytes())?;
         file.sync_all()?;
         fs::rename(temporary, path)?;
     } else if path.exists() {

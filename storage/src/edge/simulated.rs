@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::sync::watch;
 
 use crate::core::Core;
+use crate::damage::ledger;
 use crate::engine::Batch;
 use crate::error::{Error, OpenError};
 use crate::label::Label;
@@ -35,14 +36,14 @@ pub fn lock(_: &Path) -> Result<Lock, OpenError> {
 /// A simulated disk has no files.
 pub fn write_label(_: &Path, _: &Label) {}
 
-pub fn read_file(dir: &Path, name: &str) -> String {
+pub fn read_ledger(dir: &Path, _: &Label) -> String {
     sim::mounted(dir)
-        .map(|disk| disk.file(name))
+        .map(|disk| disk.file(ledger::NAME))
         .unwrap_or_default()
 }
 
-pub fn replace_file(dir: &Path, name: &str, text: &str) -> std::io::Result<()> {
-    sim::mounted(dir).inspect(|disk| disk.set_file(name, text));
+pub fn write_ledger(dir: &Path, _: &Label, text: &str) -> std::io::Result<()> {
+    sim::mounted(dir).inspect(|disk| disk.set_file(ledger::NAME, text));
     Ok(())
 }
 
