@@ -127,7 +127,7 @@ fn a_disk_that_a_channel_needs_is_not_given_up() {
         fs::write(current, saved).unwrap();
         cluster.restart(2).await.unwrap();
         for channel in &channels {
-            api.post(channel, "ann", "two of three").await.unwrap();
+            fill(&cluster.apis(&[1]), channel, "two of three", 1).await;
         }
     });
 }

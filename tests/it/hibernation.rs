@@ -8,6 +8,7 @@ use accord_jepsen::{
 };
 use tokio::task::JoinSet;
 
+use crate::rejoin::wait_equal;
 use crate::support::{SOON, assert_gapless, options, run, started};
 use crate::writer::{Writer, assert_kept, fill, read_whole, wait_caught_up};
 
@@ -226,6 +227,8 @@ fn all_nodes_restarted_while_channels_sleep_keep_everything() {
         for _ in 0..8 {
             let channel = apis[0].new_channel().await.unwrap();
             let sent = fill(&apis, &channel, "before", 5).await.len();
+            // A start would wake a channel that has hibernated without a slow node.
+            wait_equal(&cluster, &channel).await;
             channels.push((channel, sent));
         }
         asleep(&apis).await;

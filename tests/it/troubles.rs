@@ -114,10 +114,12 @@ fn a_dead_node_shows_in_metrics_and_text() {
                 problems.is_empty()
             })
             .await;
-            assert_eq!(
-                metric(&api, "accord_channel_replicas_missing", "").await,
-                0.0
-            );
+            // The leaders may report the node's lag only after its return.
+            let complete = wait_until("complete replicas", SOON, || async {
+                let missing = metric(&api, "accord_channel_replicas_missing", "").await;
+                (missing == 0.0).then_some(()).ok_or(missing.to_string())
+            });
+            complete.await.unwrap();
         }
     });
 }

@@ -23,6 +23,7 @@ USED_UP = {
     "pullServerSubscription": ["channel"],
 }
 LEASE_MS = 3_600_000
+CATCH_UP_S_MAX = 30
 UPGRADE = {
     "Connection": "Upgrade",
     "Upgrade": "websocket",
@@ -100,6 +101,11 @@ class Target:
         """Sends a request, and replaces the resources that it has used up."""
         method, template = self.route
         response = send(self.url, self.route, request)
+        # The safety check refuses while a follower lags by a second, whatever the request timeout.
+        deadline = time.monotonic() + CATCH_UP_S_MAX
+        while template == "/stoppable" and response["status"] == 503 and time.monotonic() < deadline:
+            time.sleep(0.1)
+            response = send(self.url, self.route, request)
         if method != "GET" and response["status"] < 300 and not request.get("query.dry_run"):
             if method == "PUT" and ("{server}" not in template or template.endswith("{name}")):
                 send(self.url, ("DELETE", response["path"]), {"query.username": "ada"})

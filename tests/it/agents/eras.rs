@@ -57,7 +57,8 @@ fn a_recovery_retries_a_leased_job() {
     run(240, async {
         let cluster = own_cluster(3).await;
         let (_, agent, held) = leased_job(&cluster).await;
-        cluster.kill(1).unwrap();
+        // A kill could lose the checkpoint, which only the other two nodes may have written yet.
+        cluster.stop(1, SOON).await.unwrap();
         lose_disks(&cluster, &[2, 3]);
         assert_done(&cluster.run_command(1, "recover", &["--yes"]).unwrap());
         cluster.start_node(1).unwrap();

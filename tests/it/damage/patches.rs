@@ -11,17 +11,22 @@ fn a_busy_channel_without_an_intact_copy_is_repaired() {
     run(240, async {
         let cluster = own_cluster(3).await;
         let (mut filled, api) = (fill(&cluster, 1).await.remove(0), cluster.api(1));
-        // An entry beside the damage is blanked.
-        let deleted = format!("{}/5", filled.channel.messages());
-        let response = api.send("DELETE", &deleted, &[], "").await.unwrap();
-        assert!(response.status < 300, "{}", response.text());
+        // The first block stays intact, because it also holds the directory's log.
+        let damaged = [8, 15, 22].map(|place| filled.messages[place].clone());
+        // An entry beside the damage is blanked. Erasing the last one purges the log, so the damage halts no replica.
+        let last = api.post(&filled.channel, "cy", "last").await.unwrap();
+        for seq in [10, last.seq] {
+            let deleted = format!("{}/{seq}", filled.channel.messages());
+            let response = api.send("DELETE", &deleted, &[], "").await.unwrap();
+            assert!(response.status < 300, "{}", response.text());
+        }
         request_erasure(&api).await;
         wait_erased(&api, 3).await;
         filled.messages = read_whole(&api, &filled.channel).await;
-        for (node, message) in [(1, 3), (2, 12), (3, 20)] {
+        for (node, message) in cluster.ids().into_iter().zip(&damaged) {
             // No cache may hide the damage.
             cluster.stop(node, SOON).await.unwrap();
-            flip(cluster.data_dir(node), &filled.messages[message]);
+            flip(cluster.data_dir(node), message);
         }
         for node in cluster.ids() {
             cluster.start_node(node).unwrap();

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{Worker, receipts, room, summary};
 use crate::backup::Backups;
 use crate::hibernation::{asleep, sleepy_cluster};
+use crate::rejoin::wait_equal;
 use crate::support::{SOON, own_cluster, run};
 
 const PATH: &str = "/api/subscriptions/w";
@@ -74,6 +75,10 @@ fn only_the_changed_channels_wake_after_all_nodes_restart() {
         assert_eq!(worker.drain().await.len(), 30);
         for room in &rooms[..3] {
             room.post(&["new"]).await;
+        }
+        // A start would wake a channel that has hibernated without a slow node.
+        for room in &rooms {
+            wait_equal(&cluster, &room.channel).await;
         }
         asleep(&apis).await;
         for node in cluster.ids() {
