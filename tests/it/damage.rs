@@ -133,7 +133,7 @@ fn is_healthy(view: &Value) -> bool {
         && view["problems"] == Value::Array(Vec::new())
 }
 
-async fn wait_healthy(cluster: &Cluster, api: &Api) -> Value {
+pub async fn wait_healthy(cluster: &Cluster, api: &Api) -> Value {
     let view = wait_for_view(cluster, api, "a verified cluster", is_healthy).await;
     cluster.wait_all_ready().await.unwrap();
     view
@@ -189,30 +189,22 @@ fn a_scrub_repairs_several_nodes_in_turn_and_fetches_only_the_damaged_replicas()
             &read_whole(&cluster.api(2), &filled[3].channel).await,
             &acked,
         );
-        // Each node logs the time at which it stops and is ready again. No two of these periods overlap.
-        let mut periods = Vec::new();
         for (node, pid) in cluster.ids().into_iter().zip(pids) {
             assert!(cluster.is_running(node) && cluster.pid(node) == pid);
-            let log = cluster.log(node);
-            let time = |text| {
-                log.lines()
-                    .find(|it| it.contains(text))
-                    .unwrap()
-                    .split(' ')
-                    .next()
-                    .unwrap()
-                    .to_owned()
-            };
-            periods.push((
-                time("restarting to repair"),
-                time("a damaged replica was repaired"),
-            ));
         }
-        periods.sort();
-        assert!(
-            periods.windows(2).all(|pair| pair[0].1 <= pair[1].0),
-            "{periods:?}"
-        );
+        let time = |node, text| {
+            let log = cluster.log(node);
+            let line = log.lines().find(|it| it.contains(text)).unwrap();
+            line.split(' ').next().unwrap().to_owned()
+        };
+        // A node restarts after another's fetch. Nodes 1 and 2 only need each other to be running, because the fetch
+        // of one can halt the other's replica, which then carries nothing.
+        let (salvaged, fetched) = ("the salvage is complete", "a damaged replica was repaired");
+        for (nodes, end) in [([1, 2], salvaged), ([1, 3], fetched), ([2, 3], fetched)] {
+            let mut periods = nodes.map(|it| (time(it, "restarting to repair"), time(it, end)));
+            periods.sort();
+            assert!(periods[0].1 <= periods[1].0, "{nodes:?}: {periods:?}");
+        }
     });
 }
 
@@ -298,7 +290,7 @@ fn repairs_beside_a_damaged_leader(mut raft: RaftOptions) {
 
         allow_restart();
         let view = wait_healthy(&cluster, &api).await;
-        assert_eq!(total(&view, "replicas_repaired"), 2);
+        assert_eq!(total(&view, "files_repaired"), 2);
         assert_intact(&cluster, &filled).await;
         // The repaired replica counts again.
         cluster.kill(intact).unwrap();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use accord_storage::{DueChange, Entry, Error, GroupId, Order, Row, Store, Table, Vote, Write};
@@ -342,9 +341,8 @@ fn a_file_that_is_intact_again_is_forgotten() {
     assert!(store.damage().files.is_empty());
 }
 
-/// Each start fails on one file of the directory, and schedules its removal.
 #[test]
-fn a_killed_node_with_peers_restarts_until_its_directory_is_set_aside() {
+fn a_killed_node_with_peers_halts_an_unreadable_directory_and_keeps_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let directory = store.group(GroupId(0)).unwrap();
@@ -362,12 +360,11 @@ fn a_killed_node_with_peers_restarts_until_its_directory_is_set_aside() {
             flip(&file, at);
         }
     }
-    let start = || {
+    for _ in 0..2 {
         let mut options = options(killed.path());
-        options.restart = Some(|| ());
-        options.on_fatal = Arc::new(|_| ());
+        options.restart = Some(|| panic!("no peer has confirmed its copy"));
         let store = Store::open(options).unwrap();
-        content(&store, 0).map(|_| store.groups_set_aside()).ok()
-    };
-    assert_eq!((0..4).find_map(|_| start()), Some(vec![GroupId(0)]));
+        assert!(content(&store, 0).is_err() && store.is_halted(GroupId(0)));
+        assert_eq!(store.groups_set_aside(), []);
+    }
 }

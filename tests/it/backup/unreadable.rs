@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::restoring::{moment, texts};
 use super::{Backups, overview, time_text, unused_cluster};
 use crate::client_commands::{accord, assert_ends, finish, stdout};
-use crate::damage::{fill, flip_while_stopped, prevent_restart};
+use crate::damage::{fill, flip_while_stopped, prevent_restart, wait_healthy};
 use crate::erasure::{delete, path_of, text, wait_for_files};
 use crate::support::{SOON, options, own_cluster, run, started};
 
@@ -174,6 +174,7 @@ fn a_damaged_channel_is_named_and_stops_nothing_else() {
         delete(&api, &path_of(lost)).await;
         while !stdout(typed("user delete eve --status").await).starts_with("Deleted") {}
         allow_restart();
+        wait_healthy(&cluster, &api).await;
         let finished = stdout(typed("user delete eve --status --wait").await);
         assert!(finished.starts_with("Deleted and erased 1 message,"));
         backups.create(&cluster).await;

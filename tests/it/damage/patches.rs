@@ -45,3 +45,40 @@ fn a_busy_channel_without_an_intact_copy_is_repaired() {
         assert_kept(&read_whole(&api, &filled.channel).await, &acked);
     });
 }
+#[test]
+fn a_halted_replica_does_not_block_the_patches_of_the_others() {
+    run(240, async {
+        let cluster = own_cluster(3).await;
+        let (filled, api) = (fill(&cluster, 1).await.remove(0), cluster.api(1));
+        cluster.stop(3, SOON).await.unwrap();
+        let mut missed = Vec::new();
+        for seed in 100..130 {
+            let text = crate::disk::noise(seed, 3_000);
+            missed.push(api.post(&filled.channel, "ann", &text).await.unwrap());
+        }
+        super::scrub(&api).await;
+        super::wait_for_view(&cluster, &api, "the scrub", |it| it["scrubs_pending"] == 0).await;
+        for node in [2, 1] {
+            cluster.stop(node, SOON).await.unwrap();
+        }
+        for (node, message) in [
+            (1, &missed[10]),
+            (2, &filled.messages[9]),
+            (3, &filled.messages[22]),
+        ] {
+            flip(cluster.data_dir(node), message);
+        }
+        // Only node 1 can lead. It halts when it sends the damaged entry to node 3.
+        for node in [1, 3] {
+            cluster.start_node(node).unwrap();
+        }
+        crate::rejoin::wait_log(&cluster, 1, "a damaged replica has stopped").await;
+        cluster.pause(1).unwrap();
+        cluster.start_node(2).unwrap();
+        crate::writer::fill(&cluster.apis(&[2, 3]), &filled.channel, "bob", 6).await;
+        cluster.resume(1).unwrap();
+        super::scrub(&api).await;
+        wait_healthy(&cluster, &api).await;
+        assert_intact(&cluster, &filled).await;
+    });
+}

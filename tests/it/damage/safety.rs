@@ -1,6 +1,6 @@
 //! The safety check: repairs and operators wait until the groups can spare a node.
 
-use accord_jepsen::{ClusterOptions, wait_until};
+use accord_jepsen::{ChannelRef, Cluster, ClusterOptions, post_until_acknowledged, wait_until};
 use serde_json::{Value, json};
 
 use super::{assert_intact, fill, flip, flip_text, scrub, scrub_and_wait};
@@ -69,10 +69,7 @@ fn a_rolling_restart_waits_for_a_node_that_fetches_its_replicas() {
         let view: Value = (cluster.api(3).get("/api/cluster").await.unwrap().json()).unwrap();
         assert_eq!(view["nodes"][2]["scrub"]["replicas_damaged"], 0, "{view}");
         for each in &filled {
-            let api = cluster.api(1);
-            api.post(&each.channel, "ann", "two of three")
-                .await
-                .unwrap();
+            post_after_election(&cluster, &each.channel).await;
         }
     });
 }
@@ -149,6 +146,44 @@ fn a_directory_that_is_damaged_on_every_node_stays_in_use_until_each_row_has_a_c
             assert_eq!(api.channels(&server).await.unwrap().len(), names.len());
         }
     });
+}
+
+#[test]
+fn a_start_without_its_directory_discards_nothing_until_the_peers_have_it() {
+    run(240, async {
+        let cluster = own_cluster(3).await;
+        let (filled, api) = (fill(&cluster, 2).await, cluster.api(1));
+        for node in cluster.ids() {
+            cluster.kill(node).unwrap();
+        }
+        let tables = [1, 2].map(|node| largest(cluster.data_dir(node), "db", "sst"));
+        let saved = std::fs::read(&tables[1]).unwrap();
+        for table in &tables {
+            std::fs::remove_file(table).unwrap();
+        }
+        for node in cluster.ids() {
+            cluster.start_node(node).unwrap();
+        }
+        let is_reported = |view: &Value| view["problems"].to_string().contains("too few");
+        wait_for_view(&cluster, &api, "the report", is_reported).await;
+        cluster.stop(2, SOON).await.unwrap();
+        std::fs::write(&tables[1], saved).unwrap();
+        cluster.start_node(2).unwrap();
+        assert_eq!(
+            total(&wait_healthy(&cluster, &api).await, "files_repaired"),
+            1
+        );
+        for each in &filled {
+            assert_intact(&cluster, each).await;
+        }
+    });
+}
+
+/// Posts through node 1. A post can fail while the channel replaces its dead leader.
+async fn post_after_election(cluster: &Cluster, channel: &ChannelRef) {
+    let apis = cluster.apis(&[1]);
+    let posted = post_until_acknowledged(&apis, channel, "ann", "two of three", "key", SOON);
+    posted.await.unwrap();
 }
 
 /// Returns a name that a table file holds unchanged.

@@ -70,8 +70,12 @@ impl Node {
         stored.free_bytes_min = options.free_bytes_min;
         stored.restart = Some(accord_runtime::restart);
         let store = Store::open(stored)?;
-        witness::check_stored_level(&store)?;
-        check_same_nodes(&options, &store)?;
+        match witness::check_stored_level(&store).and_then(|()| check_same_nodes(&options, &store))
+        {
+            // The node needs its peers to find an intact copy. Their handshakes make the same checks.
+            Err(StartError::Read(_)) if store.is_halted(DIRECTORY) => {}
+            checked => checked?,
+        }
         let roster = LocalRoster::load(&options, &store)?;
         let recovery = Recovery::load(&store).map_err(storage_error)?;
         let ctx = Context::new(options, store, roster, delivery);
@@ -79,6 +83,10 @@ impl Node {
             WitnessStartError::OutOfDate(why) => StartError::OutOfDate(why),
             WitnessStartError::Storage(error) => storage_error(error).into(),
         })?;
+        if ctx.store.is_halted(DIRECTORY) {
+            // The level may be unreadable. The store learns of peers only once repairs are available.
+            witness.set_level(witness.level().max(controllers::scrub::LEVEL));
+        }
         let sequences = Sequences::begin(&ctx.store).map_err(storage_error)?;
         let services = Services::new(recovery, witness, sequences, executor);
         let links = transport_config(&ctx, services.witness.disk());

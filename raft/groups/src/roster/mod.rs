@@ -67,18 +67,16 @@ impl LocalRoster {
     pub fn load(options: &NodeOptions, store: &Store) -> Result<LocalRoster, StartError> {
         let node = options.node;
         let stored = roster::of(&UnopenedRows::new(store.clone(), DIRECTORY));
-        let stored = stored.map_err(storage_error)?;
+        let stored = match stored {
+            // The peers' introductions bring the roster.
+            Err(_) if store.is_halted(DIRECTORY) => None,
+            stored => stored.map_err(storage_error)?,
+        };
         let is_removed = stored.as_ref().is_some_and(|it| it.removed.contains(&node));
         if is_removed || was_removed(store)? {
             return Err(StartError::Removed(node));
         }
-        if options.join
-            && store
-                .position(DIRECTORY)
-                .map_err(storage_error)?
-                .last
-                .is_none()
-        {
+        if options.join && !has_directory(store).map_err(storage_error)? {
             store.set_fact(JOINED_FACT, &[1]).map_err(storage_error)?;
         }
         let has_joined = has_joined(store)?;
@@ -290,6 +288,14 @@ impl LocalRoster {
             addr: addr.to_owned(),
         })
         .collect()
+    }
+}
+
+/// Whether this disk has entries of the directory, readable or not.
+pub(crate) fn has_directory(store: &Store) -> Result<bool, accord_storage::Error> {
+    match store.position(DIRECTORY) {
+        Err(_) if store.is_damaged(DIRECTORY) => Ok(true),
+        position => Ok(position?.last.is_some()),
     }
 }
 

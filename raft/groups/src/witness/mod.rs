@@ -225,7 +225,7 @@ impl Witness {
                 incarnation: recovery.incarnation(),
             },
             history,
-            is_new: store.position(DIRECTORY)?.last.is_none()
+            is_new: !crate::roster::has_directory(store)?
                 && recovery.is_complete()
                 && !recovery.is_set_aside(DIRECTORY)
                 && !ctx.roster.has_joined(),
@@ -351,7 +351,7 @@ impl Witness {
             levels: levels::SUPPORTED_LEVELS,
             level: self.level(),
             era: self.era(),
-            has_directory: store.position(DIRECTORY)?.last.is_some(),
+            has_directory: crate::roster::has_directory(store)?,
             disk: self.disk,
             history: self.history.clone(),
             records,

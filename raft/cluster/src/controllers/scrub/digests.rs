@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::DIRECTORY;
+use accord_runtime::lock::lock;
 use accord_storage::GroupId;
 use accord_storage::Snapshot;
 use accord_transport::NodeId;
@@ -175,7 +176,8 @@ impl Scrub {
         let current = blocking(move || {
             let snapshot = |id| {
                 let is_whole = !scrub.recovery.status_on_disk(id).lacks_state()
-                    && !scrub.ctx.store.is_damaged(id);
+                    && (!scrub.ctx.store.is_damaged(id)
+                        || lock(&scrub.state).patched.contains(&id));
                 is_whole.then(|| scrub.ctx.store.snapshot(id).ok())?
             };
             Ok(Vec::from_iter(ids.into_iter().map(snapshot)))

@@ -12,6 +12,7 @@
 //! Invariant: a node counts a scrub as pending until it has completed a pass that began after it learned of the last
 //! request.
 
+mod copies;
 pub(crate) mod digests;
 pub(crate) mod exchange;
 mod pace;
@@ -87,6 +88,8 @@ struct State {
     phase: Phase,
     /// The damaged groups for which no other replica is intact: those that are still in use, and those set aside.
     kept: Vec<GroupId>,
+    /// The damaged groups that patches have made readable again.
+    patched: Vec<GroupId>,
     stranded: Vec<GroupId>,
     reports_made: u64,
     /// The last report of each peer.

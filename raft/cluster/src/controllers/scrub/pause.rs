@@ -22,7 +22,6 @@ use tokio::time::Instant;
 
 use super::Scrub;
 use super::blocking;
-use super::digests::GROUPS_MAX;
 use super::wire::Phase;
 use super::wire::Report;
 use crate::api::ReadError;
@@ -40,6 +39,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The time after which two nodes that each need a restart to complete their replicas stop waiting for each other.
 const STANDOFF_MAX: Duration = Duration::from_secs(15);
+/// The time that a restart waits for a peer to fetch a group that has no majority. The fetch may be stuck.
+const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The time that a restart waits for a peer that is down for its own repair.
 pub(super) const PEER_REPAIR_MAX: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,6 +56,8 @@ pub(crate) struct Pauses {
     since: Option<Instant>,
     /// The time since which the safety check fails, and its last reason.
     blocked: Option<(Instant, String)>,
+    /// The peer for whose fetch the restart waits, and since when.
+    awaited: Option<(NodeId, Instant)>,
     /// The halted groups that are closed.
     closed: BTreeSet<GroupId>,
     /// The damaged files at the last assessment, and the time at which to repeat one that has failed.
@@ -62,10 +65,14 @@ pub(crate) struct Pauses {
     reassess_at: Option<Instant>,
     /// The unreadable groups of each damaged file that can be removed.
     assessed: BTreeMap<String, Vec<GroupId>>,
+    /// The groups that may have been patched.
+    patched: BTreeSet<GroupId>,
     /// The damage for which no repair was possible, and the time of the next attempt.
     postponed: Option<(DamageReport, Instant)>,
     /// The time before which no damaged leader looks for a successor again.
     hand_over_at: Instant,
+    /// The time before which a node that may not restart does not try to patch again.
+    patch_at: Instant,
 }
 
 /// The work of one restart.
@@ -91,12 +98,15 @@ impl Pauses {
             scrub,
             since: None,
             blocked: None,
+            awaited: None,
             closed: BTreeSet::new(),
             listed: Vec::new(),
             reassess_at: None,
             assessed: BTreeMap::new(),
+            patched: BTreeSet::new(),
             postponed: None,
             hand_over_at: Instant::now(),
+            patch_at: Instant::now(),
         }
     }
 
@@ -110,6 +120,7 @@ impl Pauses {
             return;
         }
         (self.assessed, self.reassess_at) = (BTreeMap::new(), None);
+        lock(&self.scrub.state).patched.clear();
         for name in &files {
             let (store, file) = (store.clone(), name.clone());
             match blocking(move || store.assess(&file).map_err(storage_error)).await {
@@ -121,6 +132,17 @@ impl Pauses {
             }
         }
         self.listed = files;
+        if self.reassess_at.is_none() {
+            for id in self
+                .assessed
+                .values()
+                .flatten()
+                .chain(&store.damage().malformed)
+            {
+                self.patched.remove(id);
+            }
+            lock(&self.scrub.state).patched.extend(&self.patched);
+        }
     }
 
     async fn close_halted(&mut self) {
@@ -144,8 +166,28 @@ impl Pauses {
         })
     }
 
+    /// A peer that has begun its own restart during this step may have an intact replica, but could not answer.
+    fn may_have_missed_a_peer(&self) -> bool {
+        let has_link_changed = self.alive_changes.borrow().has_changed();
+        has_link_changed || self.is_peer_restarting()
+    }
+
+    /// Whether a restart could interrupt a fetch that gives a group its majority back. A node with halted replicas
+    /// does not wait, because the fetch may need their votes.
+    fn awaits_fetch(&mut self, damage: &DamageReport) -> bool {
+        let mut peers = self.scrub.ctx.peers().into_iter().map(|peer| peer.node());
+        let fetching = peers.find(|node| {
+            let report = self.scrub.report_of(*node);
+            report.is_some_and(|it| it.groups_set_aside > 0)
+        });
+        let same = self.awaited.filter(|it| Some(it.0) == fetching);
+        self.awaited = same.or(fetching.map(|node| (node, Instant::now())));
+        damage.halted.is_empty() && (self.awaited).is_some_and(|it| it.1.elapsed() < FETCH_WAIT_MAX)
+    }
+
     /// Whether a restart leaves every serving group a majority of complete replicas.
     async fn is_safe(&mut self, damage: &DamageReport) -> Result<bool, ReadError> {
+        let awaits_fetch = self.awaits_fetch(damage);
         let (scrub, ctx) = (&self.scrub, &self.scrub.ctx);
         #[cfg(feature = "sim")]
         if is_planted(Bug::UnsafeRestart) {
@@ -161,6 +203,7 @@ impl Pauses {
         excused.retain(|node| since.elapsed() > STANDOFF_MAX && scrub.is_standoff(*node, damage));
         let checked = (scrub.safety).without(ctx.node(), &excused, |it| it.serving > 0);
         let reason = match checked.await {
+            Ok(found) if awaits_fetch && found.without_majority > 0 => found.reason(),
             Ok(found) if found.serving == 0 => return Ok(true),
             Ok(found) => found.reason(),
             // Any peer may share a channel that the directory hides.
@@ -226,7 +269,7 @@ impl Controller for Pauses {
         self.assess().await;
         let damage = store.damage();
         if damage.groups == 0 && damage.files.is_empty() {
-            (self.since, self.blocked, self.postponed) = (None, None, None);
+            (self.since, self.blocked, self.awaited, self.postponed) = (None, None, None, None);
             lock(&scrub.state).kept.clear();
             return Ok(Next::Event);
         }
@@ -253,20 +296,38 @@ impl Controller for Pauses {
             return Ok(Next::after(POLL_INTERVAL));
         }
         let began = Instant::now();
-        if !self.is_safe(&damage).await? {
+        let is_safe = self.is_safe(&damage).await?;
+        // A patch needs no restart, and may be the copy for which the node that blocks this one waits.
+        let is_stuck = (self.blocked.as_ref()).is_some_and(|it| it.0.elapsed() > SETTLE_TIME);
+        if !is_safe && (!is_stuck || began < self.patch_at) {
             return Ok(Next::after(POLL_INTERVAL.max(began.elapsed())));
         }
         let affected = self.assessed.values().flatten().chain(&damage.malformed);
-        let kept = scrub.without_copy(affected.copied().collect()).await?;
+        let mut kept = scrub.without_copy(affected.copied().collect()).await?;
+        if !kept.is_empty() && self.may_have_missed_a_peer() {
+            return Ok(Next::after(POLL_INTERVAL));
+        }
         // Patching takes time, in which the damage may change.
         if !kept.is_empty() && (scrub.patch(&kept).await || store.damage() != damage) {
+            self.patched.extend(kept);
             self.reassess_at = Some(Instant::now());
             return Ok(Next::after(Self::PAUSE));
         }
-        // A peer that has begun its own restart meanwhile may have an intact replica, but could not answer.
-        let has_link_changed = self.alive_changes.borrow().has_changed();
-        if !kept.is_empty() && (has_link_changed || self.is_peer_restarting()) {
+        if !is_safe {
+            self.patch_at = Instant::now() + recheck_after;
             return Ok(Next::after(POLL_INTERVAL));
+        }
+        if !kept.is_empty() && self.may_have_missed_a_peer() {
+            return Ok(Next::after(POLL_INTERVAL));
+        }
+        if damage.halted.contains(&DIRECTORY) && !kept.is_empty() {
+            if !kept.contains(&DIRECTORY) && scrub.are_peers_sound().await {
+                // The node serves nothing, and no better copy can appear. It cannot even learn of deleted channels.
+                kept.clear();
+            } else if waited < SETTLE_TIME {
+                // The peers may still be connecting.
+                return Ok(Next::after(POLL_INTERVAL));
+            }
         }
         let plan = Plan::new(&damage, &self.assessed, &kept, has_peers);
         lock(&scrub.state).kept = kept.into_iter().collect();
@@ -341,7 +402,7 @@ impl Scrub {
     }
 
     /// Returns the report of a node that is available, and fetches no replica.
-    fn report_of_voter(&self, node: NodeId) -> Option<Report> {
+    pub(super) fn report_of_voter(&self, node: NodeId) -> Option<Report> {
         let is_rejoining = self
             .ctx
             .vitals
@@ -354,37 +415,6 @@ impl Scrub {
     async fn could_start_again(self: &Arc<Self>) -> Result<bool, ReadError> {
         let scrub = Arc::clone(self);
         blocking(move || Ok(scrub.may_restart.get().is_none_or(|check| check()))).await
-    }
-
-    /// Returns those of `groups` that this node needs, and that no other replica can read completely.
-    async fn without_copy(
-        self: &Arc<Self>,
-        groups: BTreeSet<GroupId>,
-    ) -> Result<BTreeSet<GroupId>, ReadError> {
-        #[cfg(feature = "sim")]
-        if is_planted(Bug::DiscardedLastCopy) {
-            return Ok(BTreeSet::new());
-        }
-        let scrub = Arc::clone(self);
-        let located = blocking(move || {
-            let located = groups
-                .into_iter()
-                .map(|id| Ok((id, scrub.possible_voters(id)?)));
-            located.collect::<Result<BTreeMap<GroupId, Vec<NodeId>>, ReadError>>()
-        });
-        let mut located = located.await?;
-        located.retain(|_, voters| voters.contains(&self.ctx.node()));
-        for peer in self.ctx.peers().iter().filter(|peer| peer.is_up()) {
-            let held = located
-                .iter()
-                .filter(|(_, voters)| voters.contains(&peer.node()));
-            for some in Vec::from_iter(held.map(|(id, _)| *id)).chunks(GROUPS_MAX) {
-                for id in self.intact_on(peer, some).await? {
-                    located.remove(&id);
-                }
-            }
-        }
-        Ok(located.into_keys().collect())
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
+use accord_machine::DIRECTORY;
 use accord_machine::directory;
 use accord_storage::GroupId;
 use accord_transport::NodeId;
@@ -51,8 +52,12 @@ impl Scrub {
             }
         }
         problems.extend(without_copy.into_iter().take(NAMED_MAX).map(|id| {
+            let lack = match GroupId(id) == DIRECTORY {
+                true => "too few reachable replicas are",
+                false => "no reachable replica is",
+            };
             ProblemCode::NoIntactCopy.of_cluster(format!(
-                "{} is damaged, and no reachable replica is intact",
+                "{} is damaged, and {lack} intact",
                 self.describe(id)
             ))
         }));
