@@ -119,6 +119,9 @@ pub struct NodeView {
     /// `joining`, `active`, `draining` or `leaving`. Older programs do not report it.
     #[serde(default)]
     pub state: String,
+    /// Whether the node votes in the directory.
+    #[serde(default)]
+    pub voter: bool,
     #[serde(default)]
     pub scrub: Option<ScrubView>,
 }

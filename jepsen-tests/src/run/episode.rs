@@ -251,10 +251,17 @@ pub async fn run_with(
     };
     let mut history = recorder.history(setting, Some(ending));
     history.members_snapshot = members_snapshot;
+    let slept = slept(&world).await.max(slept_under_load);
     if settings.is_unattended {
         unattended::server_errors(&history).for_each(|error| context.odd(error));
+        Box::pin(unattended::check_last_copy(
+            world.cluster(),
+            &context,
+            settings,
+            say,
+        ))
+        .await;
     }
-    let slept = slept(&world).await.max(slept_under_load);
     // The check needs the processors for itself, and nobody needs the nodes any more.
     world.cluster().kill_all().map_err(WorldError::from)?;
     if let Some(backups) = backups {

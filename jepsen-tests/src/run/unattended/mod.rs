@@ -1,4 +1,4 @@
-//! An episode in which nobody repairs anything: bits flip, one disk is wiped, and one node dies for good.
+//! An episode in which the cluster must heal itself: bits flip, one disk is wiped, and one node dies for good.
 //!
 //! It begins with one round of each kind of flip. In the time that remains, most rounds have overlapping faults.
 //!
@@ -7,13 +7,14 @@
 //! The episode's clients and checker cover the data. A step that fails is a breach of contract, and ends the script.
 
 mod checks;
+mod files;
+mod last_copy;
 mod overlap;
 mod text;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -22,6 +23,7 @@ use tokio::time::{Instant, timeout};
 use super::Say;
 use super::settings::Settings;
 use super::upgrade::Failure;
+use crate::client::api::Api;
 use crate::client::wire::ClusterView;
 use crate::cluster::members::Standing;
 use crate::history::state::Kind;
@@ -34,6 +36,8 @@ use crate::workload::Workload;
 use crate::workload::context::Context;
 use crate::world::{World, WorldOptions, tables};
 pub(super) use checks::{check_ending, server_errors};
+use files::Refusals;
+pub(super) use last_copy::check_last_copy;
 use text::{Target, Text};
 
 pub const NODES: u64 = 5;
@@ -61,7 +65,6 @@ const LARGE_REPAIR_WITHIN: Duration = Duration::from_secs(900);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// The delay with which the supervisor starts a process that has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-const EXIT_CODE_REFUSED: i32 = 1;
 /// Short enough that scrubs find many flips before an erasure compacts their files.
 const SCRUB_INTERVAL_MS: u64 = 2_000;
 
@@ -104,9 +107,9 @@ pub(super) async fn run(
     settings: &Settings,
     say: Say<'_>,
 ) -> Vec<FaultRecord> {
-    let may_refuse = &AtomicU64::new(0);
+    let refusals = &Refusals::default();
     let mut script = Script {
-        may_refuse,
+        refusals,
         world,
         context,
         settings,
@@ -117,7 +120,7 @@ pub(super) async fn run(
     };
     let followed = tokio::select! {
         followed = Box::pin(script.follow(settings.time)) => followed,
-        Err(error) = supervise(world, may_refuse) => Err(error),
+        Err(error) = supervise(world, refusals, say) => Err(error),
     };
     if let Err(error) = followed {
         context.odd(format!("the cluster did not heal itself: {error}"));
@@ -136,20 +139,28 @@ pub(super) async fn run(
     script.records
 }
 
-async fn supervise(world: &World, may_refuse: &AtomicU64) -> Result<Infallible, Failure> {
+async fn supervise(
+    world: &World,
+    refusals: &Refusals,
+    say: Say<'_>,
+) -> Result<Infallible, Failure> {
     loop {
         moment(RESTART_DELAY).await;
         world.raise_ended()?;
-        let (cluster, node) = (world.cluster(), may_refuse.load(Ordering::Relaxed));
-        if node != 0
-            && let Some(status) = cluster.exit_status(node)
-        {
-            if status.code() != Some(EXIT_CODE_REFUSED) {
-                return Err(format!("node {node} crashed on a damaged file: {status}").into());
-            }
-            cluster.start_node(node)?;
-        }
+        refusals.restart(world.cluster(), say)?;
     }
+}
+
+async fn wait_ok(api: &Api, path: &str, within: Duration) -> Result<(), Failure> {
+    let what = format!("{path} of node {}", api.node());
+    let answered = wait_until(&what, within, || async {
+        moment(LOOK_EVERY).await;
+        let response = api.get(path).await.map_err(|it| it.to_string())?;
+        (response.status == 200)
+            .then_some(())
+            .ok_or(response.text())
+    });
+    Ok(Box::pin(answered).await?)
 }
 
 struct Script<'a> {
@@ -158,9 +169,8 @@ struct Script<'a> {
     settings: &'a Settings,
     say: Say<'a>,
     rng: Rng,
-    /// The node that may refuse to start until the others can spare its damaged store, or 0.
-    may_refuse: &'a AtomicU64,
-    /// The nodes and names of all flipped files.
+    refusals: &'a Refusals,
+    /// The nodes and names of all damaged table files.
     flipped: BTreeSet<(u64, String)>,
     records: Vec<FaultRecord>,
 }
@@ -184,9 +194,10 @@ impl Script<'_> {
 
     async fn rounds_until(&mut self, end: Instant, text: &Text) -> Result<(), Failure> {
         while Instant::now() < end {
-            match self.rng.below(6) {
+            match self.rng.below(8) {
                 0 => _ = Box::pin(self.round(Round::InText, text)).await?,
                 1 => _ = Box::pin(self.round(Round::Anywhere, text)).await?,
+                2 => Box::pin(self.damage_all_copies(text)).await?,
                 _ => Box::pin(self.overlap(text)).await?,
             }
             self.restart_if_large().await?;
@@ -246,10 +257,15 @@ impl Script<'_> {
         let pause = Duration::from_millis(self.rng.below(SCRUB_INTERVAL_MS));
         moment(tables::AGE_MIN + pause).await;
         let (targets, began) = (self.choose(round, text), self.context.clock.now());
+        Box::pin(self.flip(&targets, began)).await
+    }
+
+    /// Flips a bit in each target. Returns the number of repaired flips.
+    async fn flip(&mut self, targets: &[Target], began: Nanos) -> Result<usize, Failure> {
         let mut flips = Vec::new();
         for Target {
             node, table, bytes, ..
-        } in &targets
+        } in targets
         {
             self.flipped.insert((*node, table.name()));
             flips.extend(Flip::make(

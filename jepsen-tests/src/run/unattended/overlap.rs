@@ -1,19 +1,19 @@
 //! A round whose faults overlap, each on another node. They begin one after another, and end in any order.
 //!
-//! A round leaves one intact copy of everything, and destroys no majority of the stores, which would need an operator.
+//! A round leaves one intact copy of everything, and needs no `accord recover`, which may lose writes.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::timeout;
 
+use super::files::{self, Harm};
 use super::text::Text;
-use super::{LOOK_EVERY, STEP_WITHIN, Script, checks, repair_within};
+use super::{LOOK_EVERY, STEP_WITHIN, Script, checks, repair_within, wait_ok};
 use crate::history::{Bite, ChannelIx, OVERLAP, Outcome};
 use crate::nemesis::flips::Flip;
 use crate::rng::Rng;
@@ -36,7 +36,9 @@ enum Fault {
     Unmount,
     /// A bit flips in a table file.
     Table,
-    /// A bit flips in another file, which the next scrub must replace.
+    /// A table file is deleted or truncated, which may cost the node all its replicas and their votes.
+    TableLost,
+    /// Another file is damaged or deleted, and the next scrub must replace it.
     File,
     /// The same, but the node restarts first, and may have to replace its store.
     FileAndCrash,
@@ -47,28 +49,55 @@ struct Struck {
     node: u64,
     /// The number of the node's rejoins before the fault.
     rejoins: usize,
+    flip: Option<Flip>,
+    lost: Option<Table>,
 }
 
-/// Returns any two faults, and sometimes a further absence.
+/// Returns two or three faults.
 fn plan(rng: &mut Rng) -> Vec<Fault> {
-    use Fault::{Away, File, FileAndCrash, Table, Unmount};
-    let first = *rng.pick(&[Away, Unmount, Table, File, FileAndCrash]);
-    let partners: &[Fault] = match first {
-        FileAndCrash => &[Away, Table, File],
-        // A volume returns, so the cluster must not give up two of them.
-        Unmount => &[Away, Table, File, Unmount],
-        Away | Table | File => &[Away, Table, Unmount, FileAndCrash],
-    };
-    let mut faults = vec![first, *rng.pick(partners)];
-    faults.extend((rng.below(4) == 0).then_some(Away));
+    use Fault::{Away, File, FileAndCrash, Table, TableLost, Unmount};
+    let mut faults = Vec::new();
+    for _ in 0..2 + rng.below(2) {
+        let mut next = vec![Away, Unmount, Table, TableLost, File, FileAndCrash];
+        next.retain(|it| is_survivable(&[faults.as_slice(), &[*it]].concat()));
+        faults.push(*rng.pick(&next));
+    }
     rng.shuffled(&faults)
 }
 
+/// Volumes and other files return, so it is the cluster's task to keep enough of their stores. Tables do not.
+fn is_survivable(faults: &[Fault]) -> bool {
+    match copies_at_risk(faults) {
+        0 | 1 => true,
+        _ if faults.contains(&Fault::TableLost) => false,
+        copies => copies == 2 || !faults.contains(&Fault::Table),
+    }
+}
+
+fn copies_at_risk(faults: &[Fault]) -> usize {
+    let keeps_copy = |fault: &Fault| matches!(fault, Fault::Away | Fault::File);
+    faults.iter().filter(|it| !keeps_copy(it)).count()
+}
+
 impl Script<'_> {
+    /// Damages every copy of one channel in another place, so that they must repair each other.
+    pub(super) async fn damage_all_copies(&mut self, text: &Text) -> Result<(), Failure> {
+        Box::pin(self.prepare(text)).await?;
+        let targets = text.find_copies(self.world.cluster(), &mut self.rng);
+        let began = self.context.clock.now();
+        let repaired = Box::pin(self.flip(&targets, began)).await;
+        let nodes = Vec::from_iter(targets.iter().map(|it| it.node));
+        let detail = format!("one channel's copies on nodes {nodes:?}");
+        let evidence = match &repaired {
+            Ok(repaired) => format!("{repaired} were repaired"),
+            Err(_) => "the round failed".to_owned(),
+        };
+        self.record(OVERLAP, detail, nodes, began, Bite::Yes { evidence });
+        repaired.map(drop)
+    }
+
     pub(super) async fn overlap(&mut self, text: &Text) -> Result<(), Failure> {
-        timeout(STEP_WITHIN, Box::pin(text.flush(&mut self.rng))).await??;
-        moment(tables::AGE_MIN).await;
-        Box::pin(self.wait_complete()).await?;
+        Box::pin(self.prepare(text)).await?;
         let (faults, began) = (plan(&mut self.rng), self.context.clock.now());
         let mut nodes = self.rng.shuffled(&self.world.cluster().ids());
         nodes.truncate(faults.len());
@@ -85,36 +114,41 @@ impl Script<'_> {
     /// Returns the number of channels that served during all faults.
     async fn survive(&mut self, faults: &[Fault], nodes: &[u64]) -> Result<usize, Failure> {
         let (cluster, began) = (self.world.cluster(), self.context.clock.now());
-        let (mut struck, mut flips, mut served) = (Vec::new(), Vec::new(), 0);
+        let (mut struck, mut served) = (Vec::new(), 0);
+        // A node that an earlier round has replaced may not have its vote back yet.
+        let members = cluster.api(nodes[0]).cluster().await?.nodes;
+        let voters = Vec::from_iter(members.iter().filter(|it| it.voter).map(|it| it.id));
         for (&fault, &node) in faults.iter().zip(nodes) {
-            let rejoins = self.rejoins(node);
-            struck.push(Struck {
-                fault,
-                node,
-                rejoins,
-            });
-            flips.extend(self.strike(fault, node)?);
+            struck.push(self.strike(fault, node, copies_at_risk(faults) > 1)?);
             self.gap().await;
-            served = Box::pin(self.check_service(&nodes[..struck.len()])).await?;
+            served = Box::pin(self.check_service(&nodes[..struck.len()], &voters)).await?;
         }
         for each in self.rng.shuffled(&Vec::from_iter(&struck)) {
             self.end(each)?;
             self.gap().await;
         }
+        let flips = Vec::from_iter(struck.iter_mut().filter_map(|it| it.flip.take()));
         Box::pin(self.await_repairs(&flips, began)).await?;
+        for each in &struck {
+            if let Some(table) = &each.lost {
+                Box::pin(self.wait_replaced(each.node, table)).await?;
+            }
+        }
         Box::pin(self.wait_intact()).await?;
         for Struck {
             fault,
             node,
             rejoins,
+            ..
         } in struck
         {
             if fault == Fault::FileAndCrash {
-                self.may_refuse.store(0, Ordering::Relaxed);
+                self.refusals.forbid(node);
                 self.world.let_up(node)?;
                 delete_old_stores(cluster.data_dir(node))?;
             } else if fault == Fault::File {
-                let apis = cluster.apis(&cluster.ids());
+                // Another node may know only of a scrub that began before the damage.
+                let apis = cluster.apis(&[node]);
                 Box::pin(checks::scrub(&apis, repair_within(self.settings))).await?;
                 self.world.hold_down(node)?;
                 self.world.let_up(node)?;
@@ -128,7 +162,9 @@ impl Script<'_> {
         Ok(served)
     }
 
-    fn strike(&mut self, fault: Fault, node: u64) -> Result<Option<Flip>, Failure> {
+    /// `may_be_needed` says that the cluster may be unable to spare the node's store, even after the other faults.
+    fn strike(&mut self, fault: Fault, node: u64, may_be_needed: bool) -> Result<Struck, Failure> {
+        let (rejoins, mut flip, mut lost) = (self.rejoins(node), None, None);
         let dir = self.world.cluster().data_dir(node);
         self.report(node, &format!("{fault:?} begins"));
         match fault {
@@ -139,27 +175,43 @@ impl Script<'_> {
                 fs::create_dir(dir)?;
                 self.world.let_up(node)?;
             }
-            Fault::Table => {
-                if let Some(table) = self.rng.shuffled(&tables::list(dir)).first() {
+            Fault::Table | Fault::TableLost => {
+                // A compaction may have deleted a file since it was listed.
+                for table in self.rng.shuffled(&tables::list(dir)) {
                     self.flipped.insert((node, table.name()));
-                    return Ok(Flip::make(
-                        self.world,
-                        node,
-                        table,
-                        0..table.bytes,
-                        &mut self.rng,
-                    )?);
+                    if fault == Fault::Table {
+                        flip = Flip::make(self.world, node, &table, 0..table.bytes, &mut self.rng)?;
+                    } else {
+                        let harm = *self.rng.pick(&[Harm::Truncate, Harm::Delete]);
+                        if let Some(what) = harm.apply(&table, &mut self.rng)? {
+                            self.report(node, &what);
+                            lost = Some(table);
+                        }
+                    }
+                    if flip.is_some() || lost.is_some() {
+                        break;
+                    }
                 }
             }
-            Fault::File => self.flip_other_file(node)?,
+            Fault::File => {
+                let (what, _) = files::damage(self.world.cluster(), node, &mut self.rng)?;
+                self.report(node, &what);
+            }
             Fault::FileAndCrash => {
                 self.world.hold_down(node)?;
-                self.flip_other_file(node)?;
+                let (what, original) = files::damage(self.world.cluster(), node, &mut self.rng)?;
+                self.report(node, &what);
                 self.world.cluster().start_node(node)?;
-                self.may_refuse.store(node, Ordering::Relaxed);
+                self.refusals.allow(node, may_be_needed.then_some(original));
             }
         }
-        Ok(None)
+        Ok(Struck {
+            fault,
+            node,
+            rejoins,
+            flip,
+            lost,
+        })
     }
 
     fn end(&self, struck: &Struck) -> Result<(), Failure> {
@@ -178,41 +230,36 @@ impl Script<'_> {
                     fs::rename(volume(dir), dir)?;
                 }
             }
-            Fault::Table | Fault::File | Fault::FileAndCrash => return Ok(()),
+            Fault::Table | Fault::TableLost | Fault::File | Fault::FileAndCrash => return Ok(()),
         }
         Ok(self.world.let_up(node)?)
     }
 
-    fn flip_other_file(&mut self, node: u64) -> Result<(), Failure> {
-        let files = other_files(self.world.cluster().data_dir(node))?;
-        for path in self.rng.shuffled(&files) {
-            // A journal file ends in zeros that it has not used yet, and a running node deletes files.
-            let content = fs::read(&path).unwrap_or_default();
-            let Some(last) = content.iter().rposition(|byte| *byte != 0) else {
-                continue;
-            };
-            let bytes = last as u64 + 1;
-            let (file, at, bit) = (
-                Table { path, bytes },
-                self.rng.below(bytes),
-                self.rng.below(8),
-            );
-            if file.flip(at, bit).is_ok() {
-                self.report(
-                    node,
-                    &format!("bit {bit} of byte {at} flipped in {}", file.name()),
-                );
-                return Ok(());
+    /// Waits until a scrub finds nothing. A report is not required, because a compaction can still read a deleted file.
+    async fn wait_replaced(&self, node: u64, table: &Table) -> Result<(), Failure> {
+        let (apis, within) = (
+            self.world.cluster().apis(&[node]),
+            repair_within(self.settings),
+        );
+        let what = format!("node {node} to replace {}", table.name());
+        let replaced = wait_until(&what, within, || async {
+            moment(LOOK_EVERY).await;
+            let scrubbed = Box::pin(checks::scrub(&apis, within)).await;
+            scrubbed.map_err(|error| error.to_string())?;
+            match table.path.exists() {
+                true => Err("the file still exists".to_owned()),
+                false => Ok(()),
             }
-        }
-        Err(format!("node {node} has no file to damage").into())
+        });
+        Ok(Box::pin(replaced).await?)
     }
 
     /// Posts to each channel that has a majority on the other nodes, if the directory has one. Returns their number.
-    async fn check_service(&mut self, struck: &[u64]) -> Result<usize, Failure> {
+    async fn check_service(&mut self, struck: &[u64], voters: &[u64]) -> Result<usize, Failure> {
         let mut intact = self.world.cluster().ids();
         intact.retain(|node| !struck.contains(node));
-        if intact.len() <= struck.len() {
+        let intact_voters = intact.iter().filter(|it| voters.contains(it)).count();
+        if intact.len() <= struck.len() || 2 * intact_voters <= voters.len() {
             return Ok(0);
         }
         let (via, id) = (*self.rng.pick(&intact), self.rng.next_u64());
@@ -278,22 +325,13 @@ impl Script<'_> {
         Ok(Box::pin(posted).await?)
     }
 
-    /// Waits until no replica lags behind from an earlier round, so that each counts as an intact copy.
-    async fn wait_complete(&self) -> Result<(), Failure> {
+    /// Creates table files, and waits until no replica lags behind from an earlier round, so that each is an intact copy.
+    async fn prepare(&mut self, text: &Text) -> Result<(), Failure> {
+        timeout(STEP_WITHIN, Box::pin(text.flush(&mut self.rng))).await??;
+        moment(tables::AGE_MIN).await;
         let cluster = self.world.cluster();
         for api in cluster.apis(&cluster.ids()) {
-            let complete = wait_until(
-                "complete replicas",
-                repair_within(self.settings),
-                || async {
-                    moment(LOOK_EVERY).await;
-                    let response = api.get("/stoppable").await.map_err(|it| it.to_string())?;
-                    (response.status == 200)
-                        .then_some(())
-                        .ok_or(response.text())
-                },
-            );
-            Box::pin(complete).await?;
+            wait_ok(&api, "/stoppable", repair_within(self.settings)).await?;
         }
         Ok(())
     }
@@ -319,22 +357,6 @@ fn volume(dir: &Path) -> PathBuf {
     dir.with_extension("unmounted")
 }
 
-/// Lists a store's files, except for its tables and RocksDB's text logs, which the suite reads.
-fn other_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for folder in [dir.to_path_buf(), dir.join("db"), dir.join("journal")] {
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if !name.contains(".sst") && !name.starts_with("LOG") {
-                files.push(entry.path());
-            }
-        }
-    }
-    files.sort();
-    Ok(files)
-}
-
 /// A node that has two old stores no longer rejoins by itself.
 fn delete_old_stores(dir: &Path) -> io::Result<()> {
     let prefix = format!("{}.damaged-", dir.display());
@@ -352,13 +374,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_round_leaves_one_copy_and_a_majority_of_the_stores() {
-        for seed in 0..500 {
-            let faults = plan(&mut Rng::new(seed));
-            let count = |fault| faults.iter().filter(|it| **it == fault).count();
-            assert!(faults.len() - count(Fault::Away) <= 2, "{faults:?}");
-            let stores_lost = count(Fault::FileAndCrash) + count(Fault::Unmount).min(1);
-            assert!(stores_lost <= 1, "{faults:?}");
-        }
+    fn rounds_hit_three_stores_but_need_no_recovery() {
+        use Fault::{Away, File, FileAndCrash, Table, TableLost, Unmount};
+        let mut rng = Rng::new(1);
+        let plans = Vec::from_iter((0..10_000).map(|_| plan(&mut rng)));
+        let occurs = |faults: &[Fault]| plans.iter().any(|it| it == faults);
+        assert!(occurs(&[FileAndCrash, FileAndCrash, Unmount]));
+        assert!(occurs(&[TableLost, Away, File]));
+        assert!(!occurs(&[Table, Table, Unmount]));
+        assert!(!occurs(&[Unmount, TableLost]));
     }
 }

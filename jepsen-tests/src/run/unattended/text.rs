@@ -130,6 +130,30 @@ impl Text {
         };
         nodes.iter().filter_map(on_node).take(count).collect()
     }
+
+    /// Finds one channel's text on three nodes: its start, its middle and its end. No block spans all three places.
+    pub fn find_copies(&self, cluster: &Cluster, rng: &mut Rng) -> Vec<Target> {
+        let (channel, marker) = rng.pick(&self.markers);
+        let on_node = |node| {
+            tables::list(cluster.data_dir(node))
+                .into_iter()
+                .find_map(|table| {
+                    let bytes = table.interior(marker.as_bytes())?;
+                    (bytes.end - bytes.start > 2 * BLOCK_BYTES_MAX).then_some((node, table, bytes))
+                })
+        };
+        let copies = rng.shuffled(&cluster.ids()).into_iter().filter_map(on_node);
+        let targets = copies.zip(0..3).map(|((node, table, bytes), place)| {
+            let at = bytes.start + (bytes.end - 1 - bytes.start) * place / 2;
+            Target {
+                node,
+                table,
+                bytes: at..at + 1,
+                channel: Some(*channel),
+            }
+        });
+        targets.collect()
+    }
 }
 
 impl Target {
