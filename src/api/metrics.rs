@@ -61,10 +61,10 @@ fn write_health_metrics(text: &mut Text, app: &App, status: &Status) {
     text.labelled("build_info", "version", env!("ACCORD_VERSION"), 1.0);
     text.head(
         "problems",
-        "Problems that this node reports in /api/cluster, by code.",
+        "Problems that this node reports in /api/cluster, and their consequences, by code.",
         "gauge",
     );
-    let problems = crate::ops::health::problems(app, status);
+    let problems = crate::ops::health::problems_and_effects(app, status);
     for code in ProblemCode::ALL {
         let count = problems.iter().filter(|it| it.code == *code).count();
         text.labelled("problems", "code", code.name(), count as f64);

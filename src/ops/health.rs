@@ -1,4 +1,4 @@
-//! Collects this node's problems, one for each cause. `/api/cluster` and `/metrics` report the same list.
+//! Collects this node's problems.
 
 use accord_raft::HealthProblem;
 use accord_raft::ProblemCode;
@@ -6,7 +6,21 @@ use accord_raft::Status;
 
 use super::app::App;
 
+/// Returns one problem for each cause.
 pub fn problems(app: &App, status: &Status) -> Vec<HealthProblem> {
+    let mut problems = collect(app, status);
+    ProblemCode::keep_causes(&mut problems, |it| Some((it.code, it.node)));
+    problems
+}
+
+/// Includes the consequences, so that an alert on one code does not end when another problem explains it.
+pub fn problems_and_effects(app: &App, status: &Status) -> Vec<HealthProblem> {
+    let mut problems = collect(app, status);
+    ProblemCode::remove_repeats(&mut problems, |it| Some((it.code, it.node)));
+    problems
+}
+
+fn collect(app: &App, status: &Status) -> Vec<HealthProblem> {
     let provider = app.access.keyring.problem().into_iter();
     let names = app.access.trusted().reserved_names.problems().into_iter();
     let mut reloads = accord_raft::lock(&app.reloads).problems();
@@ -20,7 +34,5 @@ pub fn problems(app: &App, status: &Status) -> Vec<HealthProblem> {
         .chain(reloads)
         .chain(app.tls.problems())
         .map(|(code, message)| code.of_node(status.node, message));
-    let mut problems = Vec::from_iter(status.problems.iter().cloned().chain(own));
-    ProblemCode::keep_causes(&mut problems, |it| Some((it.code, it.node)));
-    problems
+    status.problems.iter().cloned().chain(own).collect()
 }

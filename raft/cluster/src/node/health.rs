@@ -50,7 +50,9 @@ pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec
     }
     let channels = channels_by_node(services);
     let held_by = |node| channels.iter().find(|it| it.0 == node).map_or(0, |it| it.1);
-    let peers = ctx.peers();
+    let mut peers = ctx.peers();
+    // The first problem already names these nodes, and the errors of their links.
+    peers.retain(|peer| not_ready.is_none_or(|why| !awaited(why).contains(&peer.node())));
     let short = Vec::from_iter(peers.iter().filter(|it| !it.is_available()).map(Peer::node));
     let minority = without_majority(&short, ctx.replication(), ctx.nodes().len());
     problems.extend(minority.map(|it| ProblemCode::NoMajority.of_cluster(it)));
@@ -104,13 +106,17 @@ pub(super) fn problems(services: &Services, not_ready: Option<&NotReady>) -> Vec
     problems
 }
 
-fn unready(ctx: &Context, why: &NotReady) -> HealthProblem {
-    let awaited: &[NodeId] = match why {
+/// Returns the nodes without which a new or restored cluster does not start.
+fn awaited(why: &NotReady) -> &[NodeId] {
+    match why {
         NotReady::Alone(nodes) => nodes,
         NotReady::Restored(missing) => &missing.nodes,
         _ => &[],
-    };
-    let errors = String::from_iter(awaited.iter().map(|node| link_error(ctx, *node)));
+    }
+}
+
+fn unready(ctx: &Context, why: &NotReady) -> HealthProblem {
+    let errors = String::from_iter(awaited(why).iter().map(|node| link_error(ctx, *node)));
     code_of(why).of_node(ctx.node(), format!("{why}{errors}"))
 }
 

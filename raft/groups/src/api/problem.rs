@@ -46,16 +46,25 @@ impl ProblemCode {
                     .any(|it| it.1 == node && it.0.effects_on_its_node().contains(&code))
             })
         });
-        let (causes, mut kept) = (known(problems), Vec::new());
+        let causes = known(problems);
+        problems.retain(|problem| {
+            identify(problem).is_none_or(|(code, node)| !code.follows_from(node, &causes))
+        });
+        Self::remove_repeats(problems, identify);
+    }
+
+    /// Removes the problems that repeat an earlier one.
+    pub fn remove_repeats<T>(
+        problems: &mut Vec<T>,
+        identify: impl Fn(&T) -> Option<(ProblemCode, Option<NodeId>)>,
+    ) {
+        let mut kept = Vec::new();
         problems.retain(|problem| {
             let Some((code, node)) = identify(problem) else {
                 return true;
             };
             let is_repeated = |it: &(ProblemCode, _)| it.0 == code && code.repeats(it.1 == node);
-            let is_effect = causes
-                .iter()
-                .any(|it| it.0.effects_on_all_nodes().contains(&code));
-            let is_kept = !is_effect && !kept.iter().any(is_repeated);
+            let is_kept = !kept.iter().any(is_repeated);
             kept.extend(is_kept.then_some((code, node)));
             is_kept
         });
@@ -72,6 +81,7 @@ impl ProblemCode {
                 NodeReplacing,
                 NodeReplaced,
             ],
+            ClusterIncomplete => &[NodeDown, NodeUnreached],
             NodeNotJoined => &[NodeDown, NotReady, ClusterIncomplete],
             NodeReplacing | NodeReplaced | ReplacementBlocked => {
                 &[NodeDown, NotReady, NodeCatchingUp]
@@ -85,13 +95,25 @@ impl ProblemCode {
         }
     }
 
-    fn effects_on_all_nodes(self) -> &'static [ProblemCode] {
+    /// Whether the problems of any nodes explain this one.
+    fn follows_from(self, node: Option<NodeId>, causes: &[(ProblemCode, Option<NodeId>)]) -> bool {
         use ProblemCode::*;
-        match self {
-            ClusterIncomplete => &[NodeDown, NodeUnreached, NoMajority],
-            ChannelsLost => &[NoMajority],
-            Repairing | NodeRecovering | NodeCatchingUp => &[Comparing],
-            _ => &[],
+        let has = |codes: &[ProblemCode]| causes.iter().any(|it| codes.contains(&it.0));
+        match (self, node) {
+            // Any further missing node takes the majority of other channels away.
+            (NoMajority, None) => {
+                has(&[ChannelsLost])
+                    && !has(&[
+                        NodeDown,
+                        NodeUnreached,
+                        NodeEmptied,
+                        NodeReplacing,
+                        ReplacementBlocked,
+                        DiskFull,
+                    ])
+            }
+            (Comparing, _) => has(&[Repairing, NodeRecovering, NodeCatchingUp]),
+            _ => false,
         }
     }
 
@@ -164,7 +186,7 @@ codes! {
     ChannelsLost "channels-lost": "Start any node that is down. If all run, follow \"Recovering individual channels\" in docs/operate/recovery.md.",
     DiskLow "disk-low": "Enlarge the disk of node {node}, or free space on it.",
     DiskFull "disk-full": "Enlarge the disk of node {node}, or free space on it.",
-    LinkSaturated "link-saturated": "Add bandwidth, or lower cluster.move_mb_per_second during moves.",
+    LinkSaturated "link-saturated": "Add bandwidth. If replicas are moving, lower cluster.move_mb_per_second on node {node}, and restart it.",
     ClockOff "clock-off": "Fix the time synchronization of node {node}.",
     DataDamaged "data-damaged": "Keep all nodes running, so that node {node} can repair itself. Its log says what the repair waits for. Then check its disk.",
     Repairing "repairing": "Keep all other nodes running until node {node} has fetched its replicas.",
@@ -177,9 +199,9 @@ codes! {
     SettingsDiffer "settings-differ": "Give all nodes the same cluster.toml and secrets. Reload the changed nodes, and restart those that then ask for it.",
     ReloadFailed "reload-failed": "Fix what this message and `accord check` report on node {node}, and reload it.",
     RestartNeeded "restart-needed": "Run `accord cluster stoppable --node {node} --wait`, and then restart node {node}.",
-    ProviderUnreachable "provider-unreachable": "Check auth.jwks_url, and that every node can connect to it.",
+    ProviderUnreachable "provider-unreachable": "Let every node connect to auth.jwks_url. If you correct it or auth.proxy, restart the nodes one at a time.",
     ReservedName "reserved-name": "Set auth.reserve_names on all nodes, and restart them one at a time.",
-    Certificate "certificate": "Install a valid certificate and its key on node {node}.",
+    Certificate "certificate": "Install a valid certificate and its key on node {node}: see \"Renewing certificates\" in docs/operate/network.md.",
     PlainPeers "plain-peers": "Once all nodes use TLS, remove tls.peer.allow_plain on all of them, and restart them one at a time.",
 }
 
@@ -204,7 +226,7 @@ mod tests {
             &[
                 (ClusterIncomplete, 1),
                 (ClusterIncomplete, 2),
-                (NodeDown, 3),
+                (NodeUnreached, 2),
             ],
         ] {
             assert_eq!(causes(problems), problems[..1]);
@@ -215,6 +237,8 @@ mod tests {
     fn separate_causes_stay() {
         for problems in [
             [(ReplacementBlocked, 3), (NodeDown, 2)],
+            [(ClusterIncomplete, 1), (NodeDown, 3)],
+            [(ChannelsLost, 1), (NoMajority, 2)],
             [(DiskFull, 1), (DiskFull, 2)],
             [(Certificate, 1), (Certificate, 1)],
         ] {
@@ -222,6 +246,20 @@ mod tests {
         }
         let stray = [(NodeNotJoined, 4), (NodeDown, 3), (ClusterIncomplete, 4)];
         assert_eq!(causes(&stray), stray[..2]);
+    }
+
+    #[test]
+    fn lost_channels_explain_a_missing_majority_unless_a_node_is_down() {
+        let all = [
+            (ChannelsLost, Some(1)),
+            (NoMajority, None),
+            (NodeDown, Some(3)),
+        ];
+        for (reported, shown) in [(2, 1), (3, 3)] {
+            let mut problems = all[..reported].to_vec();
+            ProblemCode::keep_causes(&mut problems, |it| Some(*it));
+            assert_eq!(problems, all[..shown]);
+        }
     }
 
     #[test]
