@@ -136,6 +136,7 @@ pub struct Coverage {
     /// The number of committed membership changes.
     pub memberships: u64,
     pub damaged: u64,
+    pub rejoins: u64,
 }
 
 pub struct Checker {
@@ -446,7 +447,7 @@ impl Checker {
         }
     }
 
-    /// An operator has put an older copy in the place of `node`'s disk.
+    /// An older copy or an empty disk takes the place of `node`'s disk.
     pub fn went_back(&mut self, node: NodeId, disks: &BTreeMap<NodeId, Disk>) {
         self.crashed(node);
         self.nodes.entry(node).or_default().replicas.clear();

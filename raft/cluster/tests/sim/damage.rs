@@ -9,12 +9,15 @@ use std::collections::BTreeSet;
 use accord_raft::NodeId;
 use accord_raft::sim::Bug;
 use accord_storage::GroupId;
+use accord_storage::sim::Fsync;
 use accord_storage::sim::Loss;
 use accord_storage::sim::random;
 
 use crate::membership::WAIT_MS_MAX;
 use crate::membership::calm_shape;
 use crate::membership::finish;
+use crate::rejoin;
+use crate::rejoin::Stage;
 use crate::world::Shape;
 use crate::world::World;
 
@@ -64,6 +67,37 @@ fn repair_beside_an_absence(bug: Option<Bug>) -> Result<(), String> {
     world.pass(4 * PATIENT_MS)?;
     assert_eq!(world.common.repairs.borrow().restarts, 0);
     world.restart(3);
+    verify(&mut world, WAIT_MS_MAX)?;
+    assert_eq!(world.common.repairs.borrow().restarts, 1);
+    finish(&mut world)
+}
+
+#[test]
+fn a_repair_waits_for_a_rejoin() {
+    assert_eq!(repair_beside_a_rejoin(None), Ok(()));
+    let caught = repair_beside_a_rejoin(Some(Bug::UnsafeRestart)).unwrap_err();
+    assert!(caught.contains("takes the majority of group"), "{caught}");
+}
+
+fn repair_beside_a_rejoin(bug: Option<Bug>) -> Result<(), String> {
+    let (mut world, groups) = three_nodes(3)?;
+    accord_raft::sim::plant(bug);
+    rejoin::lose_disk(&mut world, 3);
+    world.until("the rejoin begins", WAIT_MS_MAX, |world| {
+        rejoin::stage(&world.common, 3) == Some(Stage::Fetching)
+            && world.common.nodes.borrow().contains_key(&3)
+    })?;
+    // A slow disk prolongs the rejoin, while all links stay up.
+    world.disks[&3].set_fsync(Fsync {
+        usual_ms_min: PATIENT_MS / 2,
+        usual_ms_max: PATIENT_MS / 2,
+        long_one_in: 0,
+        ..Fsync::default()
+    });
+    damage(&world, 1, groups[0], false);
+    world.pass(PATIENT_MS)?;
+    assert_eq!(world.common.repairs.borrow().restarts, 0);
+    world.disks[&3].set_fsync(Fsync::default());
     verify(&mut world, WAIT_MS_MAX)?;
     assert_eq!(world.common.repairs.borrow().restarts, 1);
     finish(&mut world)
@@ -120,6 +154,10 @@ fn damage(world: &World, node: NodeId, group: u64, halts: bool) {
     world.common.nodes.borrow()[&node].damage(group, halts);
 }
 
+fn is_intact(world: &World, node: NodeId, group: u64) -> bool {
+    !world.disks[&node].is_damaged(GroupId(group)) && rejoin::stage(&world.common, node).is_none()
+}
+
 /// Sometimes damages a replica of a running node. One replica of the group stays intact, so that a repair can end.
 pub fn strike_running(world: &World) {
     if !world.common.shape.has_damage || !random().is_multiple_of(STRIKE_MS) {
@@ -130,7 +168,7 @@ pub fn strike_running(world: &World) {
     let group = group.unwrap_or(0);
     let voters = world.common.checker.borrow().replicas(group);
     let (damaged, intact): (Vec<_>, Vec<_>) =
-        (voters.into_iter()).partition(|it| world.disks[it].is_damaged(GroupId(group)));
+        (voters.into_iter()).partition(|it| !is_intact(world, *it, group));
     // A move could remove the only intact replica.
     let intact_min = if world.common.shape.spares > 0 { 3 } else { 2 };
     let node = pick(&intact).filter(|it| world.common.nodes.borrow().contains_key(it));
@@ -158,7 +196,7 @@ pub fn strike(world: &World, node: NodeId) {
     others.retain(|other| *other != node);
     let (lost, intact): (Vec<_>, Vec<_>) = others
         .into_iter()
-        .partition(|it| world.disks[it].is_damaged(id));
+        .partition(|it| !is_intact(world, *it, group));
     // A node sets a replica aside only if an intact one has its whole log.
     let own = world.disks[&node].held(id).ok().and_then(|it| it.last());
     let has_log = |other| {
@@ -166,7 +204,7 @@ pub fn strike(world: &World, node: NodeId) {
             .durable(id)
             .is_ok_and(|it| it.last() >= own)
     };
-    if !is_held || world.disks[&node].is_damaged(id) || !intact.iter().any(has_log) {
+    if !is_held || !is_intact(world, node, group) || !intact.iter().any(has_log) {
         return;
     }
     let loses_vote = lost.is_empty() && random().is_multiple_of(3);
@@ -215,7 +253,10 @@ fn check_majorities(world: &World, node: NodeId) -> Result<(), String> {
             let is_out =
                 !world.is_running(**voter) || world.disks[*voter].is_set_aside(GroupId(*group));
             let known_from_ms = repairs.known_from_ms.get(*voter);
-            **voter == node || (is_out && known_from_ms.is_some_and(|ms| *ms <= now_ms))
+            let lost_ms = rejoin::missing_since_ms(world, **voter, *group);
+            **voter == node
+                || lost_ms.is_some_and(|ms| ms + NOTICED_MS <= now_ms)
+                || (is_out && known_from_ms.is_some_and(|ms| *ms <= now_ms))
         };
         let missing = Vec::from_iter(voters.iter().filter(is_missing));
         let is_serving = now_ms < grown_ms + SERVING_MS && voters.len() >= 3;
@@ -231,12 +272,11 @@ fn check_majorities(world: &World, node: NodeId) -> Result<(), String> {
 fn check_copies(world: &World, node: NodeId) -> Result<(), String> {
     let lengths = world.common.checker.borrow().lengths();
     for id in world.disks[&node].due() {
-        let length = |node: &NodeId| {
-            let last = world.disks[node].held(id).ok().and_then(|it| it.last());
-            last.map_or(0, |last| last.index + 1)
-        };
+        let length = |node: &NodeId| world.log_length(*node, id.0);
         let needed = length(&node).min(lengths.get(&id.0).copied().unwrap_or(0));
-        let mut others = world.disks.iter().filter(|(other, _)| **other != node);
+        let mut others = world.disks.iter().filter(|(other, _)| {
+            **other != node && rejoin::missing_since_ms(world, **other, id.0).is_none()
+        });
         if !others.any(|(other, disk)| !disk.due().contains(&id) && length(other) >= needed) {
             return Err(format!(
                 "the repair of node {node} discards the last copy of entries of group {id}"
@@ -251,7 +291,7 @@ fn pick(items: &[u64]) -> Option<u64> {
     items.get(usize::try_from(place).ok()?).copied()
 }
 
-/// Waits until every damaged replica is repaired, and checks that no scrub has seen a difference between replicas.
+/// Waits until all repairs and rejoins have ended, and checks that no scrub has seen a difference between replicas.
 pub fn verify(world: &mut World, ms_max: u64) -> Result<(), String> {
     let statuses = |world: &World| {
         let nodes = world.common.nodes.borrow();
@@ -260,6 +300,7 @@ pub fn verify(world: &mut World, ms_max: u64) -> Result<(), String> {
     world.until("all damage is repaired", ms_max, |world| {
         let is_listed = |node: &NodeId| world.common.nodes.borrow().contains_key(node);
         world.ids().iter().all(is_listed)
+            && world.common.rejoin.borrow().is_none()
             && statuses(world).iter().all(|it| it.replicas_damaged == 0)
     })?;
     match statuses(world)

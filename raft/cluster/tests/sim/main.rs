@@ -22,6 +22,7 @@ mod openraft_only;
 mod operator;
 mod overload;
 mod planted;
+mod rejoin;
 mod replacement;
 mod run;
 mod space;

@@ -56,12 +56,13 @@ impl fmt::Display for Outcome {
             replies,
             memberships,
             damaged,
+            rejoins,
         } = self.coverage;
         write!(
             f,
             "{acknowledged} writes acknowledged, {unknown} unknown, {refused} refused; {reads} reads; \
              {entries} entries; {leaders} leaders; {memberships} memberships; {snapshots} snapshots; {digests} states compared; {scheduled} messages scheduled, {replies} commands answered; \
-             {} faults; {damaged} replicas damaged; {} batches lost; {} replicas woken, {} put to sleep; {} events, trace {:016x}; {} ms in {} ms\n    during the faults: {}",
+             {} faults; {damaged} replicas damaged; {rejoins} rejoins; {} batches lost; {} replicas woken, {} put to sleep; {} events, trace {:016x}; {} ms in {} ms\n    during the faults: {}",
             self.faults,
             self.lost_batches,
             self.naps.wakes,
@@ -155,6 +156,7 @@ fn storm(shape: Shape) -> Result<Outcome, String> {
     while world.now_ms() < end {
         nemesis.act(&mut world);
         crate::damage::strike_running(&world);
+        crate::rejoin::strike(&mut world);
         if shape.spares > 0 {
             operator.act(&mut world);
         }

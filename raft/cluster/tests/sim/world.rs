@@ -55,6 +55,9 @@ use crate::load;
 use crate::load::Loads;
 use crate::operator;
 use crate::operator::Orders;
+use crate::rejoin;
+use crate::rejoin::Rejoin;
+use crate::rejoin::Stage;
 
 pub const PORT: u16 = 7_000;
 /// What one step of the simulation passes.
@@ -94,7 +97,7 @@ pub struct Shape {
     pub has_changes: bool,
     /// Clients also use channel state, members, bans, socket appends and workers, and take backups.
     pub has_features: bool,
-    /// Replicas are damaged, on running and on stopped nodes.
+    /// Replicas are damaged, on running and on stopped nodes, and disks are lost.
     pub has_damage: bool,
     /// Requests with one key until a client gives up.
     pub tries_max: usize,
@@ -130,6 +133,7 @@ pub struct Common {
     pub changes: RefCell<Changes>,
     pub features: Features,
     pub repairs: RefCell<Repairs>,
+    pub rejoin: RefCell<Option<Rejoin>>,
     pub nodes: RefCell<BTreeMap<NodeId, Node>>,
     pub channels: RefCell<Vec<Arc<Channel>>>,
     /// Nodes whose clients do nothing new.
@@ -325,6 +329,7 @@ impl World {
             changes: RefCell::default(),
             features: Features::default(),
             repairs: RefCell::default(),
+            rejoin: RefCell::default(),
             nodes: RefCell::default(),
             channels: RefCell::default(),
             quiet: RefCell::default(),
@@ -408,6 +413,7 @@ impl World {
         }
         self.now_ms += 1;
         self.check()?;
+        rejoin::advance(self);
         damage::restart_for_repairs(self)
     }
 
@@ -582,6 +588,22 @@ impl World {
             self.sim.bounce(name(node));
             self.running.insert(node, true);
         }
+    }
+
+    /// Restarts a node on a new disk.
+    pub fn restart_empty(&mut self, node: NodeId) {
+        self.crash(node, Loss::Unsynced);
+        self.note(format_args!("empty disk {node}"));
+        let disk = Disk::default();
+        mount(directory(node), &disk);
+        self.disks.insert(node, disk);
+        self.restart(node);
+    }
+
+    /// Returns the length of a group's log on a node's disk, or 0 if it is unreadable.
+    pub fn log_length(&self, node: NodeId, group: u64) -> u64 {
+        let held = self.disks[&node].held(GroupId(group));
+        held.map_or(0, |held| next(held.last()))
     }
 
     /// Puts an older copy in the place of a node's disk, which does not run.
@@ -810,7 +832,9 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
     common.leave.borrow_mut().insert(id, Rc::clone(&leave));
     let agent = Arc::new(Agent::default());
     let executor = Arc::clone(&agent) as Arc<dyn Executor>;
-    let node = match Node::start(options(common.shape, id), Arc::new(recorder), executor).await {
+    let options = options(common.shape, id);
+    rejoin::before_start(&common, &options).await?;
+    let node = match Node::start(options, Arc::new(recorder), executor).await {
         Err(StartError::Removed(_)) => {
             common.orders.borrow_mut().exited.insert(id);
             return std::future::pending().await;
@@ -818,6 +842,11 @@ async fn host(common: Rc<Common>, id: NodeId) -> turmoil::Result {
         started => started?,
     };
     common.nodes.borrow_mut().insert(id, node.clone());
+    // No real request finds a channel in an empty directory. These clients skip that lookup, and would bootstrap it.
+    if rejoin::stage(&common, id) == Some(Stage::Refused) {
+        rejoin::request(&common, &node).await;
+        return std::future::pending().await;
+    }
     for client in 0..common.shape.clients_per_node {
         tokio::task::spawn_local(clients::run(Rc::clone(&common), node.clone(), client));
     }
