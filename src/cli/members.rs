@@ -37,6 +37,13 @@ pub struct NodeView {
     state: Option<String>,
     /// Older versions do not report this.
     voter: Option<bool>,
+    pub scrub: Option<Scrub>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+pub struct Scrub {
+    pub pending: bool,
+    pub replicas_damaged: u64,
 }
 
 #[derive(Deserialize)]

@@ -156,7 +156,7 @@ impl Engine {
             path: logs.clone(),
             source,
         };
-        let found = RecoveredJournal::scan(&logs, persisted)?;
+        let found = RecoveredJournal::scan(&logs, persisted, None)?;
         let write = |payload: &[u8]| write_to_memtables(&db, Batch::from_data(payload));
         let has_replayed = found.replay(persisted, write).map_err(failed)?;
         let journal = Journal::begin(&logs, &found, options.wal_bytes_max).map_err(io)?;
@@ -206,12 +206,16 @@ impl Engine {
     /// recycles obsolete journal segments, and starts a flush if the journal is too large.
     pub fn run_maintenance(&self) -> Result<(), String> {
         self.compaction.set_level0_files(self.level0_files());
-        self.journal.write_idle_buffer().map_err(journal_error)?;
+        self.journal
+            .write_idle_buffer()
+            .map_err(|it| self.journal.describe(&it))?;
         if !self.journal.has_sealed_segments() {
             return Ok(());
         }
         let persisted = persisted(&self.db)?;
-        self.journal.recycle(persisted).map_err(journal_error)?;
+        self.journal
+            .recycle(persisted)
+            .map_err(|it| self.journal.describe(&it))?;
         let is_flushing = persisted < self.flushing_to.load(Ordering::Relaxed);
         if self.journal.sealed_bytes() > self.journal_bytes_max && !is_flushing {
             self.flush(false)?;
@@ -387,10 +391,14 @@ impl Engine {
             let number = (self.journal.last() + 1).to_be_bytes();
             batch.put_cf(self.family(Family::Facts), keys::JOURNAL, number);
             batch.put_cf(self.family(Family::Rows), keys::MIRROR_JOURNAL, number);
-            self.journal.append(batch.data()).map_err(journal_error)?;
+            self.journal
+                .append(batch.data())
+                .map_err(|it| self.journal.describe(&it))?;
         }
         if sync {
-            self.journal.sync().map_err(journal_error)?;
+            self.journal
+                .sync()
+                .map_err(|it| self.journal.describe(&it))?;
         }
         Ok(())
     }
@@ -478,10 +486,6 @@ fn family_handle(db: &DB, family: Family) -> &ColumnFamily {
 /// Returns the group to which a key belongs, or `None` for the node's metadata.
 fn owner(family: Family, key: &[u8]) -> Option<GroupId> {
     (family != Family::Facts).then(|| keys::group_of(key))
-}
-
-fn journal_error(error: std::io::Error) -> String {
-    format!("the journal: {error}")
 }
 
 /// Returns the sequence number of the last journal record that was flushed to SST files.

@@ -91,7 +91,8 @@ pub enum OpenError {
         "{} is damaged: {detail}. Acknowledged messages may be missing from it, so this node must not \
          serve. If you have the intact file, put it back. Otherwise, while the other nodes are running, run \
          `accord rejoin --config FILE --node ID` to move the store aside and prepare an empty one. \
-         `accord serve` then restores the data from the other replicas", file.display()
+         `accord serve` then restores the data from the other replicas. If there are none, see \
+         \"When no copy is intact\" in docs/operate/recovery.md", file.display()
     )]
     Damaged {
         /// The damaged file, or the directory when RocksDB names no file.

@@ -84,7 +84,7 @@ mod watchdog;
 mod writer;
 
 pub use accord_runtime::EXIT_CODE_FATAL;
-pub use check::check_store;
+pub use check::{check_store, check_store_with};
 pub use damage::{DamageReport, Excerpt, Hole, Loss, Repaired, Wanted};
 pub use data_dir::{SetAsideOutcome, check_data_dir, find_set_aside, set_aside};
 pub use data_dir::{check_unlocked, list_set_aside};

@@ -102,6 +102,26 @@ impl Mark {
         })
     }
 
+    /// Deletes the mark in `dir`, and returns one that has no file there until [`renew`](Self::renew).
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn detach(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(NAME);
+        let temporary = path.with_extension("new");
+        fs::write(&temporary, [0; FILE_BYTES])?;
+        let slots = Slots::open(&temporary, 0)?;
+        fs::remove_file(temporary)?;
+        if path.try_exists()? {
+            fs::remove_file(path)?;
+        }
+        File::open(dir)?.sync_all()?;
+        Ok(Self {
+            dir: dir.to_path_buf(),
+            current: Mutex::new((Arc::new(slots), 0)),
+        })
+    }
+
     /// Records that all writes up to `sequence` are durable. The update survives a process crash immediately,
     /// and a power failure after [`sync`](Self::sync).
     pub fn write(&self, sequence: u64) {

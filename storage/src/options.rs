@@ -40,6 +40,9 @@ pub struct Options {
     pub free_bytes_min: u64,
     /// The write queue size above which [`Store::should_throttle`](crate::Store::should_throttle) returns true.
     pub queue_bytes_max: usize,
+    /// Accepts a store that may lack its newest writes, and deletes its acknowledged mark. The store then opens only with
+    /// this option, until [`Store::restore_mark`](crate::Store::restore_mark).
+    pub discards_mark: bool,
     /// Called when the node's metadata or group 0 is unreadable, and the next start can repair that. If it returns,
     /// or is `None`, the error is fatal.
     pub restart: Option<fn()>,
@@ -61,6 +64,7 @@ impl Options {
             wal_bytes_max: WAL_BYTES_MAX,
             free_bytes_min: FREE_BYTES_MIN,
             queue_bytes_max: QUEUE_BYTES_MAX,
+            discards_mark: false,
             restart: None,
             on_fatal: Arc::new(|reason| {
                 tracing::error!(reason, "the store failed; exiting");

@@ -37,6 +37,8 @@ pub const DATABASE: &str = "db";
 pub const JOURNAL: &str = "journal";
 /// The maximum size of a fact: a small item of node metadata, such as a name, address or fingerprint.
 const FACT_BYTES_MAX: usize = 64 << 10;
+/// The next step for a store that only its mark keeps from opening.
+const RECOVERABLE: &str = "If this is the last copy, `accord recover` continues from what is left";
 
 /// A cloneable handle to a node's store. Dropping the last clone or calling [`close`](Self::close) drains the
 /// write queue and stops the background threads. The data directory is unlocked once all groups and snapshots
@@ -73,7 +75,7 @@ impl Store {
             edge::write_label(dir, &label);
         }
         let alarm = Alarm::new(&options);
-        let found = mark::find(dir).map_err(io)?;
+        let found = find_mark(&options)?;
         let engine = damage::opening::open(&database, &options, &alarm, found)?;
         let before = engine.sequence();
         let identity = check_or_init_metadata(&engine, found, &options)?;
@@ -92,7 +94,10 @@ impl Store {
             MarkState::Upto(acknowledged) if before > 0 => acknowledged,
             _ => engine.sequence(),
         };
-        let mark = Mark::open(dir, acknowledged).map_err(io)?;
+        let mark = match options.discards_mark {
+            true => Mark::detach(dir).map_err(io)?,
+            false => Mark::open(dir, acknowledged).map_err(io)?,
+        };
         let core = Arc::new(Core {
             row_cache: RowCache::new(),
             engine,
@@ -124,6 +129,18 @@ impl Store {
         });
         alarm.arm();
         Ok(Store { handle })
+    }
+
+    /// Writes the acknowledged mark again, after [`Options::discards_mark`].
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn restore_mark(&self) -> Result<(), OpenError> {
+        let core = self.core();
+        core.mark.renew().map_err(|source| OpenError::Io {
+            path: core.options.dir.join(mark::NAME),
+            source,
+        })
     }
 
     /// Returns the random id generated when the store was created. It distinguishes a wiped disk from the
@@ -430,6 +447,18 @@ impl Drop for Handle {
     }
 }
 
+/// Returns the mark that the store's writes must reach.
+pub(crate) fn find_mark(options: &Options) -> Result<MarkState, OpenError> {
+    if options.discards_mark {
+        // A store without its first write would count as new.
+        return Ok(MarkState::Upto(1));
+    }
+    mark::find(&options.dir).map_err(|source| OpenError::Io {
+        path: options.dir.join(mark::NAME),
+        source,
+    })
+}
+
 /// Initializes the metadata of a new store, or validates that of an existing one. Returns the store's
 /// identity.
 pub(crate) fn check_or_init_metadata(
@@ -494,7 +523,7 @@ pub(crate) fn check_metadata(
     if let Some(how) = lost {
         return Err(OpenError::Damaged {
             file: dir.join(mark::NAME),
-            detail: format!("the acknowledged mark {how}"),
+            detail: format!("the acknowledged mark {how}. {RECOVERABLE}"),
         });
     }
     let cluster = fact(keys::CLUSTER_FACT)?;
@@ -535,7 +564,7 @@ pub(crate) fn check_acknowledged(
             detail: format!(
                 "it ends at write {sequence}, but writes up to {acknowledged} were acknowledged: the end \
                  of the write-ahead log or of the database's manifest is missing, or the file `{}` is \
-                 another store's",
+                 another store's. {RECOVERABLE}",
                 mark::NAME
             ),
         });

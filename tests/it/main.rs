@@ -46,6 +46,7 @@ mod hibernation;
 mod http_manners;
 mod idempotency;
 mod idle_feeds;
+mod last_copy;
 mod leader_loss;
 mod lists;
 mod local_cluster;

@@ -8,6 +8,8 @@ use std::time::UNIX_EPOCH;
 
 use accord_raft::Inventory;
 use accord_raft::NotReady;
+use accord_raft::OpenError;
+use accord_raft::RecoverError;
 use accord_raft::RecoverOptions;
 use accord_raft::Recoverable;
 use accord_raft::Roster;
@@ -52,12 +54,28 @@ pub fn run(options: &Options) -> Result<(), Box<dyn std::error::Error>> {
     };
     // Check before opening the store as well: a running node locks it, which would hide the more useful error.
     ensure_down(&probe, &listed)?;
-    let copy = Recoverable::open(RecoverOptions {
+    let recovery = RecoverOptions {
         cluster: config.cluster.clone(),
         node,
         others: listed.iter().map(|other| other.id).collect(),
         data_dir: own.data_dir.clone(),
-    })?;
+    };
+    let copy = match Recoverable::open(recovery.clone()) {
+        Err(RecoverError::Open(OpenError::Damaged { file, .. })) => {
+            Recoverable::check_without_mark(&recovery)?;
+            println!(
+                "{} is missing or damaged, so this copy may lack the newest messages that it acknowledged. If you \
+                 have the intact file, put it back instead. If you continue, this node can start only after a \
+                 recovery or a rejoin. The next step shows what is left.\n",
+                file.display()
+            );
+            if !options.yes {
+                confirm()?;
+            }
+            Recoverable::open_without_mark(recovery)?
+        }
+        opened => opened?,
+    };
     let stored = copy.roster()?;
     let contacts = members::with_stored(listed.clone(), &stored, node);
     // The addresses in an old copy may belong to other machines by now.

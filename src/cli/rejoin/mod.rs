@@ -2,6 +2,7 @@
 
 pub mod automatic;
 pub mod consult;
+mod deletion;
 mod running;
 
 use std::error::Error;
@@ -87,6 +88,10 @@ enum RejoinError {
     NoMajority { intact: usize, nodes: usize },
     #[error("the cluster may need this store, so nothing was changed. {0}")]
     Needed(String),
+    #[error(
+        "this store may hold the last intact copy of a channel, so it was not deleted. {0} Omit --delete to keep the old data"
+    )]
+    MayBeLastCopy(String),
 }
 
 /// Lists the channels in the node's store. Returns `None` if there is no store.
@@ -205,6 +210,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         }
         holdings => holdings?,
     };
+    let compared = holdings.as_ref().map(Vec::len);
     if let Some(silent) = runtime.block_on(check_peers(&config, &own, &probe, holdings))? {
         if options.delete {
             let dir = dir.display().to_string();
@@ -214,6 +220,17 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
             "Cannot check whether node {silent} has this node's data. Keep the old directory until \
              /readyz returns 200, and longer if the node's log names it."
         );
+    }
+    if options.delete
+        && let Some(compared) = compared
+    {
+        if compared == 0 && config.replication == Some(1) {
+            return Err(RejoinError::MayBeLastCopy("Each channel has one replica.".into()).into());
+        }
+        println!("Waiting for the other nodes to verify their copies with a scrub.");
+        let others = runtime.block_on(find_others(&config, &own, &probe))?;
+        let verified = runtime.block_on(deletion::verify_copies(&probe, &others, node));
+        verified.map_err(RejoinError::MayBeLastCopy)?;
     }
     let rejoined = rejoin(&RejoinOptions {
         cluster: config.cluster.clone(),

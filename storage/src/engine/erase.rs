@@ -5,7 +5,7 @@ use std::fs;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, Range};
 
-use super::{Engine, Family, LOG, journal_error, persisted};
+use super::{Engine, Family, LOG, persisted};
 
 const OLDEST_SNAPSHOT: &str = "rocksdb.oldest-snapshot-sequence";
 /// The number of free inodes below which a compaction might fail to create its files.
@@ -26,12 +26,16 @@ impl Engine {
 
     /// Flushes the memtables, and deletes every journal segment that exists now.
     pub fn clear_journal(&self) -> Result<(), String> {
-        self.journal.retire_all().map_err(journal_error)?;
+        self.journal
+            .retire_all()
+            .map_err(|it| self.journal.describe(&it))?;
         // This repeats only if the last record was not in a memtable yet.
         loop {
             self.flush(true)?;
             let persisted = persisted(&self.db)?;
-            self.journal.recycle(persisted).map_err(journal_error)?;
+            self.journal
+                .recycle(persisted)
+                .map_err(|it| self.journal.describe(&it))?;
             if !self.journal.has_retired_segments() {
                 return Ok(());
             }

@@ -2,7 +2,7 @@
 //!
 //! When RocksDB opens a database for writing, it deletes every SST file that the MANIFEST does not list, and creates a
 //! new database if `CURRENT` is missing. So the checks run on a read-only instance first. They read the MANIFEST, the
-//! journal and the node's metadata, and only the sizes of the other files.
+//! journal, the node's metadata and two keys of group 0, and only the sizes of the other files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,18 +10,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rocksdb::{DB, WriteBatchIteratorCf};
+use rustix::io::Errno;
 
 use super::table::Table;
 use super::verify::{TableFile, table_files, verify};
 use super::{Batch, Family, Mode, classify_open_error, mirror, open_read_only, persisted};
-use crate::damage::{Ledger, Verdict};
+use super::{family_handle, named_file};
+use crate::damage::{HAS_PEERS_FACT, Ledger, Verdict};
 use crate::error::OpenError;
 use crate::journal::RecoveredJournal;
 use crate::mark::MarkState;
 use crate::options::Options;
 use crate::store::{JOURNAL, check_metadata};
+use crate::types::GroupId;
+use crate::{keys, records};
 
 const CURRENT: &str = "CURRENT";
+const DIRECTORY: GroupId = GroupId(0);
 
 /// Checks the store whose database is in `dir`. Returns the SST files that need a repair, or `None` for a new store.
 ///
@@ -34,11 +39,20 @@ pub fn inspect(
     ledger: &Ledger,
 ) -> Result<Option<Vec<TableFile>>, OpenError> {
     let database = Database::open(dir, options)?;
+    database.check_access()?;
     database.check_missing_files(ledger)?;
+    // Without the mark, nothing else shows that the MANIFEST lacks a flush.
+    if options.discards_mark
+        && let Some(unlisted) = database.unlisted_after(0)
+    {
+        return Err(database.refusal(format!(
+            "it does not list {unlisted}, which a recovery would delete. To recover without that file, move it away"
+        )));
+    }
     let damaged = database.damaged_files();
     let is_new = database
-        .check_writes(options, mark, &damaged)
-        .map_err(|error| database.add_unlisted_file(error))?;
+        .check_writes(options, mark, &damaged, ledger)
+        .map_err(|error| database.add_database(error))?;
     Ok((!is_new).then_some(damaged))
 }
 
@@ -84,6 +98,19 @@ impl<'a> Database<'a> {
         Ok(database)
     }
 
+    /// Refuses a file that may be intact but cannot be opened, for example because of its permissions.
+    fn check_access(&self) -> Result<(), OpenError> {
+        let damage = [Errno::NOENT, Errno::IO, Errno::UCLEAN, Errno::BADMSG].map(Some);
+        for path in self.listed.iter().map(|it| self.dir.join(&it.name)) {
+            if let Err(source) = fs::File::open(&path)
+                && !damage.contains(&Errno::from_io_error(&source))
+            {
+                return Err(OpenError::Io { path, source });
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses a MANIFEST that may lack a compaction. A repair would give up the missing input, and RocksDB would delete
     /// the output. A file in the ledger was lost while the MANIFEST was known to be current.
     fn check_missing_files(&self, ledger: &Ledger) -> Result<(), OpenError> {
@@ -112,12 +139,13 @@ impl<'a> Database<'a> {
         self.listed.iter().filter(is_damaged).cloned().collect()
     }
 
-    /// Checks the journal and the node's metadata. Returns whether the store is new.
+    /// Checks the journal, the node's metadata and group 0. Returns whether the store is new.
     fn check_writes(
         &self,
         options: &Options,
         mark: MarkState,
         damaged: &[TableFile],
+        ledger: &Ledger,
     ) -> Result<bool, OpenError> {
         let metadata = damaged.iter().find(|it| it.family == Family::Facts);
         let failed = |detail| match metadata {
@@ -132,32 +160,78 @@ impl<'a> Database<'a> {
             },
         };
         let persisted = self.db.as_ref().map_or(Ok(0), persisted).map_err(failed)?;
-        let journal = RecoveredJournal::scan(&self.dir.with_file_name(JOURNAL), persisted)?;
+        let flushed_fact = |key: &[u8]| match &self.db {
+            Some(db) if metadata.is_some() => mirror::get(db, key),
+            Some(db) if persisted > 0 => db.get(key).map_err(rocksdb::Error::into_string),
+            _ => Ok(None),
+        };
+        let owner = flushed_fact(keys::IDENTITY_FACT).ok().flatten();
+        let owner = owner.and_then(|it| it.try_into().ok());
+        let journal = RecoveredJournal::scan(&self.dir.with_file_name(JOURNAL), persisted, owner)?;
         if let Some(db) = self.db.as_ref().filter(|_| metadata.is_some()) {
             // A record that is replayed brings the mirror's number with it.
             let number = (journal.last == persisted).then_some(persisted);
             mirror::check(db, number).map_err(failed)?;
         }
-        let mut unflushed = Facts::default();
-        if persisted == 0 {
-            let replayed = journal.replay(0, |payload| {
-                Batch::from_data(payload).iterate_cf(&mut unflushed);
-                Ok(())
-            });
-            replayed.map_err(failed)?;
-        }
-        let fact = |key: &[u8]| match &self.db {
-            Some(db) if metadata.is_some() => mirror::get(db, key),
-            Some(db) if persisted > 0 => db.get(key).map_err(rocksdb::Error::into_string),
-            _ => Ok(unflushed.0.get(key).cloned()),
+        let unflushed = match persisted {
+            0 => Unflushed::read(&journal, 0).map_err(failed)?,
+            _ => Unflushed::default(),
         };
+        let fact = |key: &[u8]| unflushed.get(Family::Facts, key, flushed_fact);
         let identity = check_metadata(journal.last, &journal.end(), &fact, mark, options)?;
         identity.map_or(Ok(()), |it| journal.check_owner(it))?;
+        // Only a store that fails the first test pays for reading the journal again.
+        if self.file_blocking_directory(&unflushed, ledger).is_some() {
+            let unflushed = Unflushed::read(&journal, persisted).map_err(failed)?;
+            let has_peers = unflushed.get(Family::Facts, &keys::fact(HAS_PEERS_FACT), flushed_fact);
+            if has_peers != Ok(Some(vec![1]))
+                && let Some(name) = self.file_blocking_directory(&unflushed, ledger)
+            {
+                return Err(OpenError::Damaged {
+                    file: self.dir.join(name),
+                    detail: "it is missing, fails a checksum or is another store's. The directory needs it, and \
+                             this node knows no peer that could repair that".into(),
+                });
+            }
+        }
         Ok(identity.is_none())
     }
 
-    /// Names the MANIFEST too if it may be outdated, because its lost flushes look like a gap in the journal.
-    fn add_unlisted_file(&self, mut error: OpenError) -> OpenError {
+    /// Returns a file that hides the hard state of group 0 or the end of its log, unless this start repairs that.
+    fn file_blocking_directory(&self, unflushed: &Unflushed, ledger: &Ledger) -> Option<String> {
+        let has_log =
+            |it: &TableFile| it.family == Family::Log && keys::group_of(&it.from) == DIRECTORY;
+        let db = self
+            .db
+            .as_ref()
+            .filter(|_| self.listed.iter().any(has_log))?;
+        let get = |family, key: &[u8]| {
+            let found = db.get_cf(family_handle(db, family), key);
+            found.map_err(rocksdb::Error::into_string)
+        };
+        let state = unflushed.get(Family::Rows, &keys::hard_state(DIRECTORY), |key| {
+            get(Family::Rows, key)
+        });
+        let read = state.and_then(|record| {
+            let state = records::decode_hard_state(&record.unwrap_or_default())?;
+            let generation = state.meta.layout.last_segment().generation;
+            let next = state.applied.map_or(0, |it| it.index.saturating_add(1));
+            get(Family::Log, &keys::entry(DIRECTORY, generation, next))
+        });
+        let name = named_file(&read.err()?)?;
+        let is_due =
+            [ledger.files.get(&name), ledger.groups.get(&DIRECTORY)].contains(&Some(&true));
+        (!is_due).then_some(name)
+    }
+
+    /// Names the database too if it is missing or may be outdated, because its lost flushes look like a gap in the journal.
+    fn add_database(&self, mut error: OpenError) -> OpenError {
+        if let OpenError::Damaged { file, detail } = &mut error
+            && !self.manifest.exists()
+        {
+            *detail = format!("it is missing or empty ({}: {detail})", file.display());
+            *file = self.dir.to_path_buf();
+        }
         let newest = self.listed.last().map_or(0, |it| it.number);
         if let OpenError::Damaged { detail, .. } = &mut error
             && let Some(unlisted) = self.unlisted_after(newest)
@@ -186,14 +260,32 @@ impl<'a> Database<'a> {
     }
 }
 
-/// The rows that batches have put into the default column family.
-#[derive(Default)]
-struct Facts(BTreeMap<Vec<u8>, Vec<u8>>);
+type Lookup = Result<Option<Vec<u8>>, String>;
 
-impl WriteBatchIteratorCf for Facts {
+/// The node's metadata and the hard state of group 0, as far as they are only in the journal.
+#[derive(Default)]
+struct Unflushed(BTreeMap<(u32, Vec<u8>), Vec<u8>>);
+
+impl Unflushed {
+    fn read(journal: &RecoveredJournal, persisted: u64) -> Result<Self, String> {
+        let mut rows = Self::default();
+        journal.replay(persisted, |payload| {
+            Batch::from_data(payload).iterate_cf(&mut rows);
+            Ok(())
+        })?;
+        Ok(rows)
+    }
+
+    fn get(&self, family: Family, key: &[u8], flushed: impl Fn(&[u8]) -> Lookup) -> Lookup {
+        let found = self.0.get(&(family as u32, key.to_vec()));
+        found.map_or_else(|| flushed(key), |it| Ok(Some(it.clone())))
+    }
+}
+
+impl WriteBatchIteratorCf for Unflushed {
     fn put_cf(&mut self, family: u32, key: &[u8], value: &[u8]) {
-        if family == Family::Facts as u32 {
-            self.0.insert(key.to_vec(), value.to_vec());
+        if family == Family::Facts as u32 || key == keys::hard_state(DIRECTORY) {
+            self.0.insert((family, key.to_vec()), value.to_vec());
         }
     }
 

@@ -173,6 +173,15 @@ impl Journal {
         self.writer().last
     }
 
+    /// Describes a failure of this journal for the operator.
+    pub fn describe(&self, error: &io::Error) -> String {
+        format!(
+            "the journal in {}: {error}. Check that directory and its disk, and start the node again, which \
+             verifies that no write is missing",
+            self.dir.display()
+        )
+    }
+
     /// Names the store in every segment from the next one on.
     pub fn set_identity(&self, identity: [u8; 16]) {
         self.identity.get_or_init(|| identity);
@@ -441,7 +450,7 @@ mod tests {
     const BYTES_MAX: u64 = FILES_MIN * GROWTH_BYTES_MIN;
 
     fn begin(dir: &Path, persisted: u64) -> (Journal, Vec<Vec<u8>>) {
-        let found = RecoveredJournal::scan(dir, persisted).unwrap();
+        let found = RecoveredJournal::scan(dir, persisted, None).unwrap();
         let mut payloads = Vec::new();
         let replayed = found.replay(persisted, |payload| {
             payloads.push(payload.to_vec());
@@ -507,7 +516,7 @@ mod tests {
         }
         journal.sync().unwrap();
         drop(journal);
-        let found = RecoveredJournal::scan(dir.path(), 0).unwrap();
+        let found = RecoveredJournal::scan(dir.path(), 0, None).unwrap();
         let file = found.end();
         let mut bytes = fs::read(&file).unwrap();
         bytes[record::HEADER_BYTES + 150] ^= 1;

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use super::SegmentName;
 use super::{owner, record};
 use crate::error::OpenError;
+use crate::store::DATABASE;
 
 /// The result of scanning one segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,11 +44,15 @@ pub struct RecoveredJournal {
 
 impl RecoveredJournal {
     /// Scans and validates all segments in `dir`. `persisted` is the sequence number of the last flushed
-    /// record.
+    /// record, and `identity` is the store's, if it is known.
     ///
     /// # Errors
     /// Returns [`OpenError::Damaged`] if required records are missing.
-    pub fn scan(dir: &Path, persisted: u64) -> Result<RecoveredJournal, OpenError> {
+    pub fn scan(
+        dir: &Path,
+        persisted: u64,
+        identity: Option<[u8; 16]>,
+    ) -> Result<RecoveredJournal, OpenError> {
         let io = |path: PathBuf| move |source| OpenError::Io { path, source };
         let files = list(dir).map_err(io(dir.to_path_buf()))?;
         let mut owners = Vec::new();
@@ -59,6 +64,8 @@ impl RecoveredJournal {
             Ok(span(file, &bytes))
         });
         let mut spans: Vec<SegmentScan> = looked.collect::<Result<_, OpenError>>()?;
+        // A foreign segment would look like a gap or an overlap in this store's own.
+        identity.map_or(Ok(()), |it| check_owners(dir, &owners, it))?;
         spans.sort_by_key(|span| span.numbers);
         let last =
             check_continuity(&spans, persisted).map_err(|(file, detail)| OpenError::Damaged {
@@ -76,13 +83,7 @@ impl RecoveredJournal {
 
     /// Checks that no segment belongs to another store than `identity`.
     pub fn check_owner(&self, identity: [u8; 16]) -> Result<(), OpenError> {
-        match self.owners.iter().find(|(_, it)| *it != identity) {
-            None => Ok(()),
-            Some((file, _)) => Err(OpenError::Damaged {
-                file: file.path(&self.dir),
-                detail: "it belongs to another store than the database".into(),
-            }),
-        }
+        check_owners(&self.dir, &self.owners, identity)
     }
 
     /// Returns the path of the segment with the last record, or of the journal if there are no records.
@@ -125,6 +126,25 @@ impl RecoveredJournal {
     }
 }
 
+fn check_owners(
+    dir: &Path,
+    owners: &[(SegmentName, [u8; 16])],
+    identity: [u8; 16],
+) -> Result<(), OpenError> {
+    let Some((file, _)) = owners.iter().find(|(_, it)| *it != identity) else {
+        return Ok(());
+    };
+    let detail = match owners.iter().any(|(_, it)| *it == identity) {
+        true => "it belongs to another store, so move it away".into(),
+        false => format!(
+            "either it or {} belongs to another store",
+            dir.with_file_name(DATABASE).display()
+        ),
+    };
+    let file = file.path(dir);
+    Err(OpenError::Damaged { file, detail })
+}
+
 /// Lists the journal segments in `dir`.
 fn list(dir: &Path) -> io::Result<Vec<SegmentName>> {
     let mut files = Vec::new();
@@ -160,9 +180,10 @@ fn check_continuity(spans: &[SegmentScan], persisted: u64) -> Result<u64, (Segme
         };
         if begins > last.saturating_add(1) {
             let detail = format!(
-                "writes {} to {} are missing from the write-ahead log",
+                "writes {} to {} are missing from the write-ahead log{}",
                 last + 1,
-                begins - 1
+                begins - 1,
+                before.map_or(", or db/ is outdated", |_| "")
             );
             return Err((before.unwrap_or(span.file), detail));
         }

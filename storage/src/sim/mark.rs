@@ -39,6 +39,11 @@ impl Mark {
         Ok(mark)
     }
 
+    /// A simulated mark is never damaged, so nothing discards it.
+    pub fn detach(_: &Path) -> io::Result<Self> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Records that all writes up to `sequence` are durable.
     pub fn write(&self, sequence: u64) {
         self.0.set_mark(sequence);

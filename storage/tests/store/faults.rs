@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use accord_storage::{OpenError, Options, Store};
+use accord_storage::{GroupId, OpenError, Options, Store};
 
 use crate::copy::copy_of;
 use crate::damage::{assert_repairs, contents, filled};
-use crate::support::{CLUSTER, NODE, block_on, open, options};
+use crate::support::{CLUSTER, NODE, block_on, entries, fine, id, open, options};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
@@ -190,6 +190,8 @@ fn a_manifest_that_lacks_a_flush_is_refused() {
     }
     assert_refused_naming(dir.path(), &manifest, "an older MANIFEST");
     assert_refused_naming(dir.path(), "were acknowledged", "the mark notices it");
+    let text = refusal(without_mark(dir.path()), "a recovery").to_string();
+    assert!(text.contains("would delete"), "{text}");
 }
 
 #[test]
@@ -214,9 +216,13 @@ fn the_journal_of_another_store_is_refused_although_its_numbers_fit() {
         dir
     });
     let segment = find(other.path(), "journal/");
-    fs::remove_file(own.path().join(find(own.path(), "journal/"))).unwrap();
+    let replaced = own.path().join(find(own.path(), "journal/"));
     fs::copy(other.path().join(&segment), own.path().join(&segment)).unwrap();
+    let stray = format!("{segment} is damaged: it belongs to another store");
+    assert_refused_naming(own.path(), &stray, "a stray segment");
+    fs::remove_file(replaced).unwrap();
     assert_refused_naming(own.path(), &segment, "a longer journal");
+    assert_refused_naming(own.path(), "/db belongs to another", "or the database");
 }
 
 #[test]
@@ -244,4 +250,104 @@ fn the_store_of_another_cluster_or_node_is_neither_changed_nor_repaired() {
         let refused = refusal(Options::new(dir, CLUSTER, 9), "another node");
         assert!(matches!(refused, OpenError::OtherNode { .. }));
     }
+}
+
+fn without_mark(dir: &Path) -> Options {
+    Options {
+        discards_mark: true,
+        ..options(dir)
+    }
+}
+
+#[test]
+fn a_store_that_fails_its_mark_stays_refused_until_a_recovery_is_complete() {
+    let original = filled();
+    drop(with_journal(original.path(), 3));
+    let before = contents(original.path());
+    for (prefix, last) in [("acknowledged", Some(vec![2])), ("journal/", None)] {
+        let copy = copy_of(original.path());
+        let dir = copy.path();
+        fs::write(dir.join(find(dir, prefix)), b"").unwrap();
+        assert_refused_naming(dir, "accord recover", prefix);
+        let interrupted = Store::open(without_mark(dir)).unwrap();
+        (0..9).for_each(|it| interrupted.set_fact("past the mark", &[it]).unwrap());
+        drop(interrupted);
+        assert_refused_naming(dir, "accord recover", prefix);
+        Store::open(without_mark(dir))
+            .unwrap()
+            .restore_mark()
+            .unwrap();
+        assert_eq!(open(dir).fact("last").unwrap(), last);
+        assert!(contents(dir) == before, "{prefix}");
+    }
+}
+
+#[test]
+fn a_table_that_the_directory_needs_is_refused_unless_a_repair_can_follow() {
+    for (has_peers, is_due) in [(false, false), (true, false), (false, true)] {
+        let original = tempfile::tempdir().unwrap();
+        let store = open(original.path());
+        for group in [0, 1].map(|it| store.group(GroupId(it)).unwrap()) {
+            group.append(entries(1, 0..3), fine());
+            group.apply(id(1, 2), Vec::new(), Default::default(), fine());
+        }
+        store.sync().unwrap();
+        store.begin_scrub().unwrap();
+        store.set_has_peers(has_peers);
+        // A table's properties name its column family.
+        let is_metadata = |bytes: &[u8]| bytes.windows(11).any(|it| it == b"namedefault");
+        let mut tables = files(original.path());
+        tables.retain(|name, bytes| name.ends_with(".sst") && !is_metadata(bytes));
+        let tables = Vec::from_iter(tables.keys().map(|it| it.replace("db/", "")));
+        assert_eq!(tables.len(), 2);
+        if is_due {
+            store.schedule_repair(&tables, &[]).unwrap();
+        }
+        drop(store);
+        for name in &tables {
+            let copy = copy_of(original.path());
+            fs::remove_file(copy.path().join("db").join(name)).unwrap();
+            match has_peers || is_due {
+                true => drop(open(copy.path())),
+                false => assert_refused_naming(copy.path(), name, "a single node"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_missing_database_is_named() {
+    let dir = filled();
+    drop(with_journal(dir.path(), 1));
+    fs::remove_dir_all(dir.path().join("db")).unwrap();
+    fs::create_dir(dir.path().join("db")).unwrap();
+    assert_refused_naming(dir.path(), "/db is damaged: it is missing", "no database");
+}
+
+#[test]
+fn a_table_that_cannot_be_opened_is_not_damaged() {
+    let dir = filled();
+    let name = files(dir.path())
+        .into_keys()
+        .rfind(|it| it.ends_with(".sst"));
+    let table = dir.path().join(name.unwrap());
+    // Unlike permissions, a link to itself also stops root.
+    fs::remove_file(&table).unwrap();
+    std::os::unix::fs::symlink(&table, &table).unwrap();
+    let refused = refusal(options(dir.path()), "a loop");
+    assert!(
+        matches!(&refused, OpenError::Io { path, .. } if *path == table),
+        "{refused}"
+    );
+}
+
+#[test]
+fn a_failed_write_names_the_journal() {
+    let dir = filled();
+    let store = Store::open(Options::for_inspection(dir.path(), CLUSTER, NODE)).unwrap();
+    store.begin_scrub().unwrap();
+    let journal = dir.path().join("journal");
+    fs::remove_dir_all(&journal).unwrap();
+    let text = store.set_fact("lost", b"").unwrap_err().to_string();
+    assert!(text.contains(journal.to_str().unwrap()), "{text}");
 }

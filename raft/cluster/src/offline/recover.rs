@@ -42,6 +42,15 @@ pub struct RecoverOptions {
     pub data_dir: PathBuf,
 }
 
+impl RecoverOptions {
+    fn for_store(&self, discards_mark: bool) -> storage::Options {
+        storage::Options {
+            discards_mark,
+            ..storage::Options::for_inspection(&self.data_dir, &self.cluster, self.node)
+        }
+    }
+}
+
 /// A summary of the data in a node's store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
@@ -71,6 +80,11 @@ pub enum RecoverError {
     Incomplete(String),
     #[error("this node had not finished joining the cluster, or had left it: use another node")]
     NoVote,
+    #[error(
+        "this node's copy of the directory is damaged ({0}), so no cluster can continue from it. Put the intact file \
+         back, recover from another node, or restore a backup with `accord restore`"
+    )]
+    DamagedDirectory(String),
 }
 
 /// A node's store, locked so that no process can change it between inspection and recovery.
@@ -86,17 +100,37 @@ impl Recoverable {
     /// # Errors
     /// See [`RecoverError`].
     pub fn open(options: RecoverOptions) -> Result<Recoverable, RecoverError> {
+        Self::open_with(options, false)
+    }
+
+    /// Checks whether a damaged store lacks at most its newest writes. Changes no file.
+    ///
+    /// # Errors
+    /// If the store has other damage.
+    pub fn check_without_mark(options: &RecoverOptions) -> Result<(), RecoverError> {
+        Ok(storage::check_store_with(&options.for_store(true))?)
+    }
+
+    /// Opens a store that may lack its newest writes. No node can start with it before [`Recoverable::begin`].
+    ///
+    /// # Errors
+    /// See [`RecoverError`].
+    pub fn open_without_mark(options: RecoverOptions) -> Result<Recoverable, RecoverError> {
+        Self::open_with(options, true)
+    }
+
+    fn open_with(
+        options: RecoverOptions,
+        discards_mark: bool,
+    ) -> Result<Recoverable, RecoverError> {
         let dir = &options.data_dir;
         crate::health::restore_marker::check_finished(dir)?;
         crate::health::rejoin_marker::check_finished(dir)?;
         if !storage::check_data_dir(dir, &options.cluster, options.node)? {
             return Err(RecoverError::Nothing(dir.clone()));
         }
-        let store = Store::open(storage::Options::for_inspection(
-            dir,
-            &options.cluster,
-            options.node,
-        ))?;
+        let store = Store::open(options.for_store(discards_mark))?;
+        check_directory(&store)?;
         witness::check_stored_level(&store)?;
         let inventory = take_inventory(&store, &options)?;
         Ok(Recoverable {
@@ -145,8 +179,27 @@ impl Recoverable {
         let whole = self.store.set_fact(COMPLETE_FACT, &[1]);
         whole.map_err(unreadable)?;
         lineage::record(&self.store).map_err(unreadable)?;
-        witness::begin_era(&self.store, *node, &others, clock::now_ms()).map_err(unreadable)
+        witness::begin_era(&self.store, *node, &others, clock::now_ms()).map_err(unreadable)?;
+        // This comes last, so that a store that has lost writes never serves in its old era.
+        Ok(self.store.restore_mark()?)
     }
+}
+
+/// Reads the whole directory, because no peer can repair it after a recovery.
+fn check_directory(store: &Store) -> Result<(), RecoverError> {
+    let read = || {
+        let snapshot = store.snapshot(DIRECTORY)?;
+        snapshot.for_each_state_row(|_, _| Ok::<(), storage::Error>(()))??;
+        let end = store.position(DIRECTORY)?.last.map_or(0, |it| it.index + 1);
+        (snapshot.first_entry()..end)
+            .try_for_each(|index| store.entry_at(DIRECTORY, index).map(drop))
+    };
+    let detail = match read() {
+        Err(error) => error.to_string(),
+        Ok(()) if store.is_damaged(DIRECTORY) => "see the node's log".into(),
+        Ok(()) => return Ok(()),
+    };
+    Err(RecoverError::DamagedDirectory(detail))
 }
 
 /// Makes the placement's voters and this node the voters in a channel's log. During a move, the log may be ahead of the

@@ -229,6 +229,10 @@ impl Driver {
             .filter(|node| !unable.contains(node))
             .collect();
         Err(match is_ready(&able) {
+            true if group.ctx.store.is_damaged(group.id) => Step::Failed(format!(
+                "the leader's copy on node {} is damaged",
+                group.ctx.node()
+            )),
             true => Step::Copying {
                 bytes_left: self.bytes_left(replica),
             },
