@@ -19,10 +19,15 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The reason why the node's store may be needed.
+#[expect(clippy::print_stdout, reason = "the warning is the command's output")]
 pub async fn verify_copies(probe: &Probe, others: &[Contact], node: u64) -> Result<(), String> {
     for Contact { id, api } in others {
         match probe.post(api, "/api/cluster/scrub").await {
             Ok((202, _)) => {}
+            // In a cluster without credentials, nobody may request a scrub.
+            Ok((401, _)) => println!(
+                "Node {id} starts no scrub without a token, so only the damage that it knows of counts."
+            ),
             Ok((status, _)) => {
                 return Err(format!("Node {id} refuses a scrub with status {status}."));
             }
