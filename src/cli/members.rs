@@ -23,6 +23,7 @@ pub struct Contact {
 /// The relevant fields of `/api/cluster`.
 #[derive(Deserialize)]
 pub struct Overview {
+    pub replication: Option<usize>,
     pub cluster: String,
     pub node: u64,
     pub nodes: Vec<NodeView>,

@@ -224,11 +224,12 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     if options.delete
         && let Some(compared) = compared
     {
-        if compared == 0 && config.replication == Some(1) {
+        let others = runtime.block_on(find_others(&config, &own, &probe))?;
+        let view = runtime.block_on(members::newest_overview(&probe, &others, &config.cluster));
+        if compared == 0 && view.and_then(|it| it.replication).or(config.replication) == Some(1) {
             return Err(RejoinError::MayBeLastCopy("Each channel has one replica.".into()).into());
         }
         println!("Waiting for the other nodes to verify their copies with a scrub.");
-        let others = runtime.block_on(find_others(&config, &own, &probe))?;
         let verified = runtime.block_on(deletion::verify_copies(&probe, &others, node));
         verified.map_err(RejoinError::MayBeLastCopy)?;
     }

@@ -63,6 +63,7 @@ pub fn lock(dir: &Path) -> Result<Lock, OpenError> {
         .write(true)
         .open(&path);
     let locked = file.map(|file| {
+        #[expect(clippy::disallowed_methods, reason = "a lock has no timed wait")]
         let retry = |_| {
             thread::sleep(LOCK_RETRY_DELAY);
             file.try_lock()

@@ -172,7 +172,7 @@ codes! {
     NodeDown "node-down": "Stop no other node. Start node {node}. If it exits, take the step at the end of its log. If it runs, check its peer port. If its disk or machine is lost, see docs/operate/recovery.md.",
     NodeUnreached "node-unreached": "If node {node} is refused, take the step in the message. Otherwise let it and the other nodes connect: check their peer addresses, firewalls and certificates.",
     NodeEmptied "node-emptied": "Mount the disk of node {node} and restart it. If the disk is lost, run `accord rejoin --config FILE --node {node}` on its machine, as the node's user.",
-    NodeRecovering "node-recovering": "Keep all other nodes running until node {node} has copied its data.",
+    NodeRecovering "node-recovering": "Keep all other nodes running until node {node} has copied its data. If most nodes have lost theirs, follow docs/operate/recovery.md.",
     NodeCatchingUp "node-catching-up": "Stop no other node until node {node} has caught up.",
     Comparing "comparing": "Stop no node until the comparison has ended.",
     NodeDraining "node-draining": "After the maintenance, run `accord cluster undrain {node}`.",

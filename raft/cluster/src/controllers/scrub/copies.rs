@@ -67,7 +67,8 @@ impl Scrub {
     /// majority must then include a peer that still has its log.
     async fn is_directory_covered(&self) -> Result<bool, ReadError> {
         let (_, own) = positions::own(&self.ctx, &self.recovery, vec![DIRECTORY]).await?;
-        if own.iter().all(|it| !it.is_recovering) {
+        let is_whole = !self.recovery.status_on_disk(DIRECTORY).lacks_state();
+        if is_whole && own.iter().all(|it| it.position.last.is_some()) {
             return Ok(true);
         }
         let (nodes, mut with_log) = (self.ctx.nodes(), 0);

@@ -323,7 +323,10 @@ impl Controller for Pauses {
         if damage.halted.contains(&DIRECTORY) && !kept.is_empty() {
             if !kept.contains(&DIRECTORY) && scrub.are_peers_sound().await {
                 // The node serves nothing, and no better copy can appear. It cannot even learn of deleted channels.
-                kept.clear();
+                let files = self.assessed.values().filter(|it| it.contains(&DIRECTORY));
+                for id in files.flatten() {
+                    kept.remove(id);
+                }
             } else if waited < SETTLE_TIME {
                 // The peers may still be connecting.
                 return Ok(Next::after(POLL_INTERVAL));
