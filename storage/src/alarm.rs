@@ -91,7 +91,8 @@ impl Alarm {
         damage.record(group, file, error);
         match group {
             Some(DIRECTORY) if !self.inner.has_started.load(Ordering::Relaxed) => {
-                if self.inner.restart.is_some() && damage.has_peers() && damage.halt(DIRECTORY) {
+                let is_repairable = self.inner.restart.is_some() && damage.has_peers();
+                if is_repairable && damage.halt(DIRECTORY) {
                     return;
                 }
             }

@@ -97,6 +97,22 @@ fn a_majority_of_empty_disks_waits_and_locks_out_no_data() {
     });
 }
 
+/// A peer that is rejoining accepts the empty disk, and then passes on the others' record of the real one.
+#[test]
+fn an_empty_store_with_a_verdict_does_not_skip_the_safety_check() {
+    run(120, async {
+        let cluster = started(automatic(options(3))).await;
+        cluster.kill(3).unwrap();
+        unmount(&cluster, 2);
+        let store = Store::open(Options::new(cluster.data_dir(2), "accord-test", 2)).unwrap();
+        store.set_fact("disk is out of date", b"empty").unwrap();
+        drop(store);
+        cluster.start_node(2).unwrap();
+        assert_ne!(ended_with(&cluster, 2).await, Some(0));
+        wait_log(&cluster, 2, "only 1 of the 3 nodes confirm").await;
+    });
+}
+
 /// Three of five nodes are a majority of the cluster, but not of each channel.
 #[test]
 fn a_disk_that_a_channel_needs_is_not_given_up() {

@@ -75,9 +75,7 @@ pub async fn after_failed_start(
     if let Some(silent) = check_peers(config, own, &probe, holdings).await? {
         tracing::warn!("cannot check whether node {silent} has this node's data");
     }
-    if !is_empty {
-        require_intact_majority(config, own, &probe).await?;
-    }
+    require_intact_majority(config, own, &probe).await?;
     tracing::warn!(cause = %error, "cluster.auto_rejoin replaces this node's store");
     log(&accord_raft::rejoin(&RejoinOptions {
         cluster: config.cluster.clone(),
