@@ -73,6 +73,22 @@ async fn wait_on_fast_path(apis: &[Api], count: f64) {
     .await;
 }
 
+/// Pauses all nodes first. A process stops only when one of its threads handles the signal.
+async fn kill_all_unnoticed(cluster: &Cluster) {
+    for node in cluster.ids() {
+        cluster.pause(node).unwrap();
+    }
+    for node in cluster.ids() {
+        let stat = format!("/proc/{}/stat", cluster.pid(node).unwrap());
+        let paused = wait_until("the pause", SOON, || async {
+            let stat = std::fs::read_to_string(&stat).unwrap();
+            stat.contains(") T ").then_some(()).ok_or(stat)
+        });
+        paused.await.unwrap();
+    }
+    cluster.kill_all().unwrap();
+}
+
 /// The term in which a channel began. Nobody is elected for the first one; a node that has not yet had a
 /// confirmed look at the directory asks the others before it begins a channel, which is the second.
 async fn first_term(apis: &[Api], channel: &ChannelRef) -> u64 {
@@ -177,10 +193,7 @@ fn a_channel_that_wakes_after_a_restart_needs_no_openraft_either() {
             let written = read_whole(&apis[0], &other).await;
             wait_all_caught_up(&apis, &other, &written).await;
             // None of them lives to see another die, and to stand in its place.
-            for node in cluster.ids() {
-                cluster.pause(node).unwrap();
-            }
-            cluster.kill_all().unwrap();
+            kill_all_unnoticed(&cluster).await;
             for node in cluster.ids() {
                 cluster.start_node(node).unwrap();
             }
@@ -290,10 +303,7 @@ fn a_dead_leaders_place_is_taken_without_openraft() {
             let whole = read_whole(&apis[0], &channel).await;
             wait_all_caught_up(&apis, &channel, &whole).await;
             if asleep {
-                for node in cluster.ids() {
-                    cluster.pause(node).unwrap();
-                }
-                cluster.kill_all().unwrap();
+                kill_all_unnoticed(&cluster).await;
                 for api in &others {
                     cluster.start_node(api.node()).unwrap();
                 }
@@ -325,10 +335,7 @@ fn every_node_names_the_leader_of_a_channel_that_is_looked_at() {
         let cluster = cluster(NEVER_MS).await;
         let apis = cluster.apis(&cluster.ids());
         let (channel, _) = lively_channel(&apis).await;
-        for node in cluster.ids() {
-            cluster.pause(node).unwrap();
-        }
-        cluster.kill_all().unwrap();
+        kill_all_unnoticed(&cluster).await;
         for node in cluster.ids() {
             cluster.start_node(node).unwrap();
         }
