@@ -16,6 +16,9 @@ use crate::run::upgrade::Failure;
 use crate::world::tables::Table;
 
 const EXIT_CODE_REFUSED: i32 = 1;
+const EXIT_CODE_FATAL: i32 = 70;
+/// The end of the line that a node logs when it learns that the cluster knows another disk of it.
+const VERDICT: &str = ". This node stops";
 /// The time in which a node may give up its damaged store, rightly or not, before it gets its file back.
 const PUT_BACK_AFTER: Duration = Duration::from_secs(20);
 /// A running node maps this file, so the kernel kills it if the file shrinks (docs/adr/0014).
@@ -35,9 +38,17 @@ pub struct Original {
     damaged_at: Instant,
 }
 
-/// The nodes that may refuse to start, each with the file that an operator may put back.
+/// The reason why a node may exit.
+pub enum Cause {
+    /// A damaged file, which an operator may put back.
+    File(Option<Original>),
+    /// An empty data directory. The node's log had this many verdicts at its last start.
+    Unmounted { verdicts: usize },
+}
+
+/// The nodes that may refuse their stores.
 #[derive(Default)]
-pub struct Refusals(Mutex<BTreeMap<u64, Option<Original>>>);
+pub struct Refusals(Mutex<BTreeMap<u64, Cause>>);
 
 impl Harm {
     /// Returns a description of the damage, or none if the file is gone or too short.
@@ -63,8 +74,8 @@ impl Harm {
 }
 
 impl Refusals {
-    pub fn allow(&self, node: u64, original: Option<Original>) {
-        self.nodes().insert(node, original);
+    pub fn allow(&self, node: u64, cause: Cause) {
+        self.nodes().insert(node, cause);
     }
 
     pub fn forbid(&self, node: u64) {
@@ -73,14 +84,23 @@ impl Refusals {
 
     /// Starts the nodes that have refused to. Only those get a file back: a store that has opened has moved on.
     pub fn restart(&self, cluster: &Cluster, say: Say<'_>) -> Result<(), Failure> {
-        for (&node, original) in &mut *self.nodes() {
+        for (&node, cause) in &mut *self.nodes() {
             let Some(status) = cluster.exit_status(node) else {
                 continue;
             };
-            if status.code() != Some(EXIT_CODE_REFUSED) {
-                return Err(format!("node {node} crashed on a damaged file: {status}").into());
+            let expected = match cause {
+                Cause::Unmounted { verdicts } if count_verdicts(cluster, node) > *verdicts => {
+                    *verdicts = count_verdicts(cluster, node);
+                    EXIT_CODE_FATAL
+                }
+                _ => EXIT_CODE_REFUSED,
+            };
+            if status.code() != Some(expected) {
+                return Err(format!("node {node} crashed on a damaged store: {status}").into());
             }
-            if let Some(file) = original.take_if(|it| it.damaged_at.elapsed() > PUT_BACK_AFTER) {
+            if let Cause::File(original) = cause
+                && let Some(file) = original.take_if(|it| it.damaged_at.elapsed() > PUT_BACK_AFTER)
+            {
                 say(&format!("node {node} gets its intact file back"));
                 fs::write(file.path, file.content)?;
             }
@@ -89,9 +109,13 @@ impl Refusals {
         Ok(())
     }
 
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<u64, Option<Original>>> {
+    fn nodes(&self) -> MutexGuard<'_, BTreeMap<u64, Cause>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+pub fn count_verdicts(cluster: &Cluster, node: u64) -> usize {
+    cluster.log(node).matches(VERDICT).count()
 }
 
 /// Damages one of a node's files that is no table, and describes the damage.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::timeout;
 
-use super::files::{self, Harm};
+use super::files::{self, Cause, Harm};
 use super::text::Text;
 use super::{LOOK_EVERY, STEP_WITHIN, Script, checks, repair_within, wait_ok};
 use crate::history::{Bite, ChannelIx, OVERLAP, Outcome};
@@ -173,7 +173,9 @@ impl Script<'_> {
                 self.world.hold_down(node)?;
                 fs::rename(dir, volume(dir))?;
                 fs::create_dir(dir)?;
-                self.world.let_up(node)?;
+                let verdicts = files::count_verdicts(self.world.cluster(), node);
+                self.world.cluster().start_node(node)?;
+                self.refusals.allow(node, Cause::Unmounted { verdicts });
             }
             Fault::Table | Fault::TableLost => {
                 // A compaction may have deleted a file since it was listed.
@@ -202,7 +204,8 @@ impl Script<'_> {
                 let (what, original) = files::damage(self.world.cluster(), node, &mut self.rng)?;
                 self.report(node, &what);
                 self.world.cluster().start_node(node)?;
-                self.refusals.allow(node, may_be_needed.then_some(original));
+                let cause = Cause::File(may_be_needed.then_some(original));
+                self.refusals.allow(node, cause);
             }
         }
         Ok(Struck {
@@ -219,7 +222,8 @@ impl Script<'_> {
         match struck.fault {
             Fault::Away => self.report(node, "it returns"),
             Fault::Unmount => {
-                self.world.hold_down(node)?;
+                self.refusals.forbid(node);
+                self.world.cluster().kill(node)?;
                 if self.rejoins(node) > struck.rejoins {
                     // The cluster has decided that it can spare the volume, and would refuse it.
                     self.report(node, "it has given up its volume, and restarts");
