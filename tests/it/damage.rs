@@ -2,7 +2,9 @@
 
 mod patches;
 mod safety;
+pub mod tables;
 
+use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
@@ -28,7 +30,8 @@ pub struct Filled {
     pub messages: Vec<Message>,
 }
 
-/// Creates channels, and scrubs once, which moves their messages into table files.
+/// Creates channels, and scrubs once, which moves their messages into table files. Those files stay in use until
+/// an erasure or three more flushes.
 pub async fn fill(cluster: &Cluster, channels: u64) -> Vec<Filled> {
     let (api, mut filled) = (cluster.api(1), Vec::new());
     for place in 0..channels {
@@ -42,6 +45,7 @@ pub async fn fill(cluster: &Cluster, channels: u64) -> Vec<Filled> {
     }
     scrub(&api).await;
     wait_healthy(cluster, &api).await;
+    tables::wait_rewritten(cluster, &filled[0].channel).await;
     filled
 }
 
@@ -61,7 +65,11 @@ fn flip_text(data_dir: &Path, wanted: &[u8]) -> bool {
         let bytes = std::fs::read(&path).unwrap_or_default();
         if let Some(at) = bytes.windows(wanted.len()).position(|it| it == wanted) {
             // A running node must not see the file truncated.
-            let file = std::fs::File::options().write(true).open(path).unwrap();
+            let file = match std::fs::File::options().write(true).open(path) {
+                // RocksDB can delete the input of a finished compaction late.
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                file => file.unwrap(),
+            };
             let at = at + wanted.len();
             file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
             flips += 1;

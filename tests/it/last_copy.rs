@@ -4,6 +4,7 @@ use std::fs;
 
 use accord_jepsen::Cluster;
 
+use crate::damage::tables::largest_table;
 use crate::damage::{fill, flip_while_stopped, prevent_restart};
 use crate::rejoin::said;
 use crate::repairs::{assert_done, cluster_of};
@@ -63,12 +64,7 @@ fn recover_refuses_a_damaged_directory() {
         fill(&cluster, 1).await;
         cluster.stop(1, SOON).await.unwrap();
         // The largest table has the logs, and begins with the directory's.
-        let files = fs::read_dir(cluster.data_dir(1).join("db")).unwrap();
-        let paths = files.map(|it| it.unwrap().path());
-        let tables = paths.filter(|it| it.extension().is_some_and(|it| it == "sst"));
-        let table = tables
-            .max_by_key(|it| it.metadata().unwrap().len())
-            .unwrap();
+        let table = largest_table(cluster.data_dir(1));
         let intact = fs::read(&table).unwrap();
         fs::write(&table, [&[!intact[0]], &intact[1..]].concat()).unwrap();
         assert_refused(

@@ -3,11 +3,12 @@
 use accord_jepsen::{ChannelRef, Cluster, ClusterOptions, post_until_acknowledged, wait_until};
 use serde_json::{Value, json};
 
+use super::tables::largest_table;
 use super::{assert_intact, fill, flip, flip_text, scrub, scrub_and_wait};
 use super::{total, wait_for_view, wait_healthy};
 use crate::client_commands::{accord, assert_ends, finish, spawn, stdout};
 use crate::disk::noise;
-use crate::rejoin::{largest, said, wait_log};
+use crate::rejoin::{said, wait_log};
 use crate::support::{SOON, assert_problem, options, own_cluster, run, started};
 
 const WAIT_FOR_2: [&str; 5] = ["cluster", "stoppable", "--node", "2", "--wait"];
@@ -61,7 +62,7 @@ fn a_rolling_restart_waits_for_a_node_that_fetches_its_replicas() {
         let cluster = own_cluster(3).await;
         let filled = fill(&cluster, 8).await;
         cluster.stop(3, SOON).await.unwrap();
-        std::fs::remove_file(largest(cluster.data_dir(3), "db", "sst")).unwrap();
+        std::fs::remove_file(largest_table(cluster.data_dir(3))).unwrap();
         cluster.start_node(3).unwrap();
         wait_log(&cluster, 3, "the salvage is complete").await;
         stdout(finish(&mut accord(&cluster, &WAIT_FOR_2), "").await);
@@ -156,7 +157,7 @@ fn a_start_without_its_directory_discards_nothing_until_the_peers_have_it() {
         for node in cluster.ids() {
             cluster.kill(node).unwrap();
         }
-        let tables = [1, 2].map(|node| largest(cluster.data_dir(node), "db", "sst"));
+        let tables = [1, 2].map(|node| largest_table(cluster.data_dir(node)));
         let saved = std::fs::read(&tables[1]).unwrap();
         for table in &tables {
             std::fs::remove_file(table).unwrap();
