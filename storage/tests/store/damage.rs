@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Bound::Unbounded;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -125,9 +126,10 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 fn flip(file: &Path, at: usize) {
-    let mut bytes = fs::read(file).unwrap();
-    bytes[at] ^= 0x10;
-    fs::write(file, bytes).unwrap();
+    let flipped = fs::read(file).unwrap()[at] ^ 0x10;
+    // An open store must not see the file truncated.
+    let file = fs::File::options().write(true).open(file).unwrap();
+    file.write_all_at(&[flipped], at as u64).unwrap();
 }
 
 /// Flips a bit of `bytes` in the file that holds them.
@@ -279,8 +281,10 @@ fn a_failed_read_affects_one_group_whose_data_stays_until_it_is_repaired() {
         .erase(block_on(store.erasure_cutoff()).unwrap())
         .unwrap();
     let old = &noise(4, 1_090, 400)[50..66];
+    // The open store may still be compacting.
+    let erased = copy_of(dir.path());
     let holds = |file| fs::read(file).unwrap().windows(16).any(|it| it == old);
-    assert!(!files(dir.path(), "sst").into_iter().any(holds));
+    assert!(!files(erased.path(), "sst").into_iter().any(holds));
 }
 
 #[test]

@@ -3,29 +3,28 @@
 //! It does not use RocksDB, which would hide overwritten values and files that it no longer references.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// The byte that follows an LZ4 block in an SST file.
 const LZ4_BLOCK_TYPE: u8 = 4;
 const BLOCK_BYTES_MAX: usize = 8 << 20;
+/// Far more than the number of files that a series of compactions deletes.
+const LISTINGS_MAX: usize = 1_000;
 
 /// The contents of all files below a directory.
 pub struct Files(Vec<(PathBuf, String)>);
 
 impl Files {
     pub fn read(dir: &Path) -> Files {
+        // The text of a file that a running store has deleted may have moved to one that the listing lacks.
+        let contents = (0..LISTINGS_MAX).find_map(|_| read_all(dir));
         let mut files = Vec::new();
-        for file in fs::read_dir(dir).unwrap() {
-            let path = file.unwrap().path();
-            if path.is_dir() {
-                files.extend(Files::read(&path).0);
-            } else if let Ok(mut bytes) = fs::read(&path) {
-                // A running store may have deleted the file since the listing.
-                if path.extension().is_some_and(|it| it == "sst") {
-                    bytes.extend(decompress_blocks(&bytes));
-                }
-                files.push((path, String::from_utf8_lossy(&bytes).into_owned()));
+        for (path, mut bytes) in contents.expect("the store does not delete files all the time") {
+            if path.extension().is_some_and(|it| it == "sst") {
+                bytes.extend(decompress_blocks(&bytes));
             }
+            files.push((path, String::from_utf8_lossy(&bytes).into_owned()));
         }
         Files(files)
     }
@@ -35,6 +34,21 @@ impl Files {
         let found = self.0.iter().filter(|(_, content)| content.contains(text));
         found.map(|(path, _)| path.as_path()).collect()
     }
+}
+
+/// Reads all files below a directory. Returns `None` if one was deleted since the listing.
+fn read_all(dir: &Path) -> Option<Vec<(PathBuf, Vec<u8>)>> {
+    let mut files = Vec::new();
+    for file in fs::read_dir(dir).unwrap() {
+        let path = file.unwrap().path();
+        match fs::read(&path) {
+            Ok(bytes) => files.push((path, bytes)),
+            Err(error) if error.kind() == ErrorKind::NotFound => return None,
+            Err(_) if path.is_dir() => files.extend(read_all(&path)?),
+            Err(_) => {}
+        }
+    }
+    Some(files)
 }
 
 /// Tries to decompress a block at every offset, so it needs no knowledge of the file's structure.
