@@ -257,6 +257,14 @@ type Message = {
      */
     interrupted?: boolean | undefined;
     /**
+     * An agent's job has failed, and the text is a notice.
+     */
+    failed?: boolean | undefined;
+    /**
+     * An agent's answer was cut off.
+     */
+    truncated?: boolean | undefined;
+    /**
      * The position of the last change that this form includes.
      */
     updated?: string | undefined;
@@ -274,6 +282,7 @@ type Reaction = {
     count: number;
     me: boolean;
 };
+type Ending = Pick<Message, "failed" | "truncated">;
 /**
  * A change that a majority has on disk.
  */
@@ -283,14 +292,14 @@ type Receipt = {
 };
 type Change = {
     pos: string;
-} & ({
+} & (({
     type: "edited";
     seq: number;
     message: string;
     data?: Data;
     edited_at: number;
     streaming?: boolean;
-} | {
+} & Ending) | {
     type: "deleted";
     seq: number;
     thread?: number;
@@ -302,14 +311,14 @@ type Change = {
     username: string;
     on: boolean;
     count: number;
-} | {
+} | ({
     type: "appended";
     seq: number;
     index: number;
     text: string;
     end?: boolean;
     interrupted?: boolean;
-} | {
+} & Ending) | {
     type: "trimmed";
     oldest: number;
 });
@@ -1691,4 +1700,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, InboxItem, Invite, InviteOptions, ListOptions, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, NewServerOptions, Options, PageOptions, Pending, Preferences, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, ScanOptions, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, UserInfo, ValuesChange };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, Ending, InboxItem, Invite, InviteOptions, ListOptions, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, NewServerOptions, Options, PageOptions, Pending, Preferences, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, ScanOptions, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, UserInfo, ValuesChange };

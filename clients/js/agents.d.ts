@@ -69,6 +69,15 @@ type AgentDefinition = {
      */
     callers?: readonly string[] | undefined;
     calls_per_user_per_day?: number | undefined;
+    attempts_max?: number | undefined;
+    /**
+     * The longest delay between two attempts.
+     */
+    backoff_max_ms?: number | undefined;
+    /**
+     * Whether the jobs of a channel run one at a time.
+     */
+    serial?: boolean | undefined;
 };
 type AgentInfo = {
     name: string;

@@ -20,6 +20,9 @@ import { parseId } from "./src/error.js";
  * @property {readonly Trigger[]} [triggers] Default: `command`.
  * @property {readonly string[]} [callers] Default: everyone.
  * @property {number} [calls_per_user_per_day]
+ * @property {number} [attempts_max]
+ * @property {number} [backoff_max_ms] The longest delay between two attempts.
+ * @property {boolean} [serial] Whether the jobs of a channel run one at a time.
  */
 
 /**

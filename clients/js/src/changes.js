@@ -4,7 +4,7 @@
 // read, and the frames since that read bring it up to date.
 
 /** @import { Entry } from "./frames.js" */
-/** @import { Change, Message, Reaction } from "./types.js" */
+/** @import { Change, Ending, Message, Reaction } from "./types.js" */
 
 /**
  * Compares positions as pairs of integers: "3.10" follows "3.9".
@@ -127,16 +127,18 @@ function applyChange(old, change, username) {
         edited_at,
         ...(change.data && { data: change.data }),
         ...(change.streaming && { streaming: true }),
+        ...endingOf(change),
       };
     }
     case "deleted": {
-      const { data, mentions, reactions, edited_at, streaming, interrupted, ...kept } = old;
+      const { data, mentions, reactions, edited_at, streaming, interrupted, failed, truncated, ...kept } = old;
       return { ...kept, message: "", deleted: true };
     }
     case "appended": {
       const { streaming, ...ended } = old;
       const { text, end, interrupted } = change;
-      return { ...(end ? ended : old), message: old.message + text, ...(interrupted && { interrupted }) };
+      const message = old.message + text;
+      return { ...(end ? ended : old), message, ...(interrupted && { interrupted }), ...endingOf(change) };
     }
     case "reaction": {
       const { reactions: before = [], ...kept } = old;
@@ -144,6 +146,11 @@ function applyChange(old, change, username) {
       return reactions.length > 0 ? { ...kept, reactions } : kept;
     }
   }
+}
+
+/** @param {Ending} change */
+function endingOf({ failed, truncated }) {
+  return { ...(failed && { failed }), ...(truncated && { truncated }) };
 }
 
 /**

@@ -54,20 +54,23 @@
  * @property {boolean} [deleted] The text is then empty.
  * @property {boolean} [streaming] More text will be appended.
  * @property {boolean} [interrupted] The stream was stopped before its end.
+ * @property {boolean} [failed] An agent's job has failed, and the text is a notice.
+ * @property {boolean} [truncated] An agent's answer was cut off.
  * @property {string} [updated] The position of the last change that this form includes.
  * @property {string} [hint] Only in the result of `send`: advice on a mistyped command.
  */
 
 /** @typedef {Record<string, any>} Data A JSON object. */
 /** @typedef {{key: string, count: number, me: boolean}} Reaction */
+/** @typedef {Pick<Message, "failed" | "truncated">} Ending */
 /** @typedef {{seq: number, pos: string}} Receipt A change that a majority has on disk. */
 
 /**
  * @typedef {{pos: string} & (
- *   | {type: "edited", seq: number, message: string, data?: Data, edited_at: number, streaming?: boolean}
+ *   | {type: "edited", seq: number, message: string, data?: Data, edited_at: number, streaming?: boolean} & Ending
  *   | {type: "deleted", seq: number, thread?: number, deleted_replies?: number}
  *   | {type: "reaction", seq: number, key: string, username: string, on: boolean, count: number}
- *   | {type: "appended", seq: number, index: number, text: string, end?: boolean, interrupted?: boolean}
+ *   | {type: "appended", seq: number, index: number, text: string, end?: boolean, interrupted?: boolean} & Ending
  *   | {type: "trimmed", oldest: number}
  * )} Change
  */
