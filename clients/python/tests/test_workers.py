@@ -77,7 +77,9 @@ async def has_text(channel, command, text):
 async def test_agents_are_added_listed_limited_and_deleted(cluster, accord, channel):
     server = channel.server_id
     limits = {"callers": "ada", "calls_per_user_per_day": 1, "triggers": ["command", "reply"]}
+    limits |= {"attempts_max": 30, "backoff_max_ms": 60_000, "serial": True}
     saved = await accord.set_agent(server, "bot", description="Helps.", **limits)
+    assert (saved.attempts_max, saved.backoff_max_ms, saved.serial) == (30, 60_000, True)
     assert saved == await accord.get_agent(server, "bot")
     assert (saved.scope, saved.reply, saved.callers) == ("server", "message", ("ada",))
     assert [it.name for it in await accord.agents(server)] == ["accord", "bot"]
@@ -181,7 +183,9 @@ async def test_mistakes_fail_the_job_without_another_attempt(accord, channel):
         for cause in [*causes, "not int", "AccordError", ""]:
             job = await ended(channel, await channel.send(f"/bot {cause}"))
             assert (job.state, job.attempt) == ("failed", 1)
-            assert cause in job.last_error
+            assert cause in job.last_error_detail
+            assert "sample refusal" not in job.last_error
+            assert (await channel.get(job.reply_seq)).failed
 
 
 async def test_stop_cancels_the_handler_and_keeps_the_text(accord, channel):
@@ -224,16 +228,37 @@ async def test_a_stopping_worker_finishes_its_jobs_and_claims_no_more(accord, ch
 
 
 async def test_a_job_that_outlasts_the_drain_goes_to_the_next_worker(accord, channel):
+    stopped = False
+
     async def handler(job):
-        await job.stream(f"attempt {job.attempt}")
-        if job.attempt == 1:
+        await job.stream("attempt ")
+        await job.sleep(0)
+        await job.stream(str(job.attempt))
+        if not stopped:
             await asyncio.Future()
 
     async with work(accord, channel, handler, drain=0, lease_ms=3_600_000):
         command = await channel.send("/bot go")
         await has_text(channel, command, "attempt 1")
+    stopped = True
     async with work(accord, channel, handler):
-        assert (await reply_to(channel, command)).message == "attempt 2"
+        assert (await reply_to(channel, command)).message == "attempt 1"
+
+
+async def test_a_watch_shows_failed_and_cut_answers_as_a_read_does(accord, channel):
+    async def handler(job):
+        await job.stream("Working")
+        await job.sleep(0)
+        if job.text == "fail":
+            raise PermanentError
+        return "x" * int(job.text)
+
+    async with channel.watch() as watch, work(accord, channel, handler):
+        for text in ("20000", "300000", "fail"):
+            job = await ended(channel, await channel.send(f"/bot {text}"))
+            reply = await channel.get(job.reply_seq)
+            assert (reply.truncated, reply.failed) == (text == "300000", text == "fail")
+        await caught_up(watch, channel)
 
 
 async def test_an_agent_answers_in_a_direct_conversation_and_writes_state(accord, channel):

@@ -2,7 +2,14 @@
 
 from ._agents import AgentInfo, JobInfo, Question, Reply, TokenUsage
 from ._async import AsyncAccord
-from ._batches import Batch, BatchEvent, ChannelCreated, ChannelDeleted, SubscriptionInfo
+from ._batches import (
+    Batch,
+    BatchEvent,
+    ChannelCreated,
+    ChannelDeleted,
+    FailingBatch,
+    SubscriptionInfo,
+)
 from ._changes import Appended, Change, Deleted, Edited, Gap, Position, Reacted, Trimmed
 from ._channel import AsyncChannel
 from ._consumer import AsyncConsumer
@@ -18,6 +25,7 @@ from ._errors import (
     NotFoundError,
     PermanentError,
     QuotaExceededError,
+    RetryLater,
     StreamEndedError,
     TlsError,
     UnauthenticatedError,
@@ -104,6 +112,7 @@ __all__ = [
     "Edited",
     "EraChangedError",
     "Event",
+    "FailingBatch",
     "ForbiddenError",
     "Gap",
     "GoneError",
@@ -131,6 +140,7 @@ __all__ = [
     "Replies",
     "Reply",
     "Retention",
+    "RetryLater",
     "Scheduled",
     "SearchResult",
     "ServerInfo",

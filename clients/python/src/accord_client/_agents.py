@@ -27,6 +27,9 @@ class AgentInfo(Model):
     state: bool = False
     callers: tuple[str, ...] | None = None
     calls_per_user_per_day: int | None = None
+    attempts_max: int | None = None
+    backoff_max_ms: int | None = None
+    serial: bool = False
 
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:
@@ -70,6 +73,8 @@ class JobInfo(Model):
     reply_seq: int | None = None
     last_error: str | None = None
     usage: TokenUsage | None = None
+    # Only callers with the right `work` or `manage` get it.
+    last_error_detail: str | None = None
 
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:

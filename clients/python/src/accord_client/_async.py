@@ -19,7 +19,7 @@ from ._consumer import LEASE_MS_DEFAULT, AsyncConsumer
 from ._core import Core
 from ._errors import AccordError, NotFoundError
 from ._http import PAGE_ITEMS, Http, needs_route, parse_json, path_segment, with_query
-from ._job import AsyncHandler, AsyncJob, webhook_request
+from ._job import AsyncHandler
 from ._json import Json, unix_ms, without_ellipsis, without_none
 from ._models import (
     ChannelInfo,
@@ -38,6 +38,7 @@ from ._models import (
 )
 from ._my_channels import AsyncMyChannels
 from ._retry import Nodes
+from ._run import run_job, webhook_request
 from ._tokens import Token
 from ._user import User, name_list, needs_members
 from ._worker import CONCURRENCY_DEFAULT, DRAIN_S_DEFAULT, AsyncWorker
@@ -407,6 +408,9 @@ class AsyncAccord:
         provider: str | None = None,
         system_prompt: str | None = None,
         state: bool | None = None,
+        attempts_max: int | None = None,
+        backoff_max_ms: int | None = None,
+        serial: bool | None = None,
     ) -> AgentInfo:
         """Adds an agent to a server, or replaces its whole definition."""
         body = without_none(
@@ -419,6 +423,9 @@ class AsyncAccord:
             provider=provider,
             system_prompt=system_prompt,
             state=state,
+            attempts_max=attempts_max,
+            backoff_max_ms=backoff_max_ms,
+            serial=serial,
         )
         response = await self._http.write("PUT", await self._agent_path(server, name), body)
         return AgentInfo.from_json(parse_json(response))
@@ -437,12 +444,16 @@ class AsyncAccord:
         concurrency: int = CONCURRENCY_DEFAULT,
         lease_ms: int | None = None,
         drain: float | None = DRAIN_S_DEFAULT,
+        allow_edits: bool = False,
     ) -> AsyncIterator[AsyncWorker]:
         """Runs the handler for the jobs of a server's agent, or of the cluster's without `server`.
 
         When the block ends, running jobs get `drain` seconds to finish, and are then released.
+        Without `allow_edits`, a job fails if its command is edited after a step or a wait.
         """
-        worker = await self._start_worker(agent, handler, server, concurrency, lease_ms, drain)
+        worker = await self._start_worker(
+            agent, handler, server, concurrency, lease_ms, drain, allow_edits
+        )
         try:
             yield worker
         finally:
@@ -453,9 +464,11 @@ class AsyncAccord:
         body: bytes | str | Mapping[str, Any],
         headers: Mapping[str, str],
         handler: AsyncHandler,
+        *,
+        allow_edits: bool = False,
     ) -> None:
         """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
-        await AsyncJob(self._http, webhook_request(body, headers))._run(handler)
+        await run_job(self._http, webhook_request(body, headers), handler, allow_edits=allow_edits)
 
     async def set_subscription(
         self,
@@ -491,6 +504,18 @@ class AsyncAccord:
     async def delete_subscription(self, name: str, *, server: str | None = None) -> None:
         """Deletes a subscription and its progress, if it exists."""
         await self._http.write("DELETE", await self._subscription_path(server, name))
+
+    async def isolate_batch(self, name: str, receipt: str, *, server: str | None = None) -> None:
+        """Halves a pushed batch of the subscription's `failing`, until one event fails alone."""
+        path = f"{await self._subscription_path(server, name)}/isolate"
+        with needs_route("isolate_batch"):
+            await self._http.write("POST", path, {"receipts": [receipt]})
+
+    async def skip_batch(self, name: str, receipt: str, *, server: str | None = None) -> None:
+        """Drops a batch of the subscription's `failing`, so that its channel continues."""
+        path = f"{await self._subscription_path(server, name)}/skip"
+        with needs_route("skip_batch"):
+            await self._http.write("POST", path, {"receipts": [receipt]})
 
     @asynccontextmanager
     async def consume(
@@ -531,9 +556,10 @@ class AsyncAccord:
         concurrency: int,
         lease_ms: int | None,
         drain: float | None,
+        allow_edits: bool,
     ) -> AsyncWorker:
         path = f"{await self._agent_path(server, agent)}/claim"
-        return AsyncWorker(self._http, path, handler, concurrency, lease_ms, drain)
+        return AsyncWorker(self._http, path, handler, concurrency, lease_ms, drain, allow_edits)
 
     async def _open_consumer(
         self, name: str, server: str | None, lease_ms: int, events_max: int | None

@@ -35,6 +35,11 @@ class Edited(Model):
     edited_at: int
     data: Json | None = field(default=None, hash=False)
     streaming: bool = False
+    failed: bool = False
+    truncated: bool = False
+    # Only a durable subscription has the author.
+    username: str | None = field(default=None, compare=False)
+    agent: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +75,12 @@ class Appended(Model):
     text: str
     end: bool = False
     interrupted: bool = False
+    failed: bool = False
+    truncated: bool = False
+    # With `end`, a durable subscription has the author and the whole text.
+    username: str | None = field(default=None, compare=False)
+    agent: str | None = field(default=None, compare=False)
+    message: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 import json
 import ssl
+from datetime import timedelta
 from typing import Any
 
 ERA_CHANGED = "/problems/era-changed"
@@ -73,6 +74,22 @@ class LeaseLostError(ConflictError):
 
 class PermanentError(Exception):
     """Raised in a job's handler, it fails the job without another attempt."""
+
+
+class ReplayError(PermanentError):
+    """The handler cannot be replayed safely. Readers of the channel see the first argument."""
+
+    def __str__(self) -> str:
+        return ": ".join(self.args)
+
+
+class RetryLater(Exception):  # noqa: N818
+    """Raised in a job's handler, it delays the next attempt by `after` seconds, up to an hour."""
+
+    def __init__(self, after: float | timedelta) -> None:
+        delay = after if isinstance(after, timedelta) else timedelta(seconds=after)
+        self.after = delay.total_seconds()
+        super().__init__(self.after)
 
 
 class GoneError(AccordError):

@@ -236,10 +236,11 @@ class Http:
 class LongPoll:
     """A request that waits for work. It is retried through any outage."""
 
-    def __init__(self, http: Http, path: str, body: Json) -> None:
+    def __init__(self, http: Http, path: str, body: Json, wait_ms: int = _POLL_WAIT_MS) -> None:
         self._http = http
         self._path = path
-        self._content = dumps(body | {"wait_ms": _POLL_WAIT_MS}).encode()
+        self._content = dumps(body | {"wait_ms": wait_ms}).encode()
+        self._wait_s = wait_ms / 1000
         self._has_connected = False
 
     async def send(self) -> httpx.Response:
@@ -252,7 +253,7 @@ class LongPoll:
                 token = await http.tokens.get()
                 headers = {"Content-Type": "application/json"} | authorization(token)
                 response = await http.attempt(
-                    "POST", url + self._path, self._content, headers, wait_s=_POLL_WAIT_MS / 1000
+                    "POST", url + self._path, self._content, headers, wait_s=self._wait_s
                 )
                 self._has_connected = True
                 return response

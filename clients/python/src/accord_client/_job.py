@@ -1,36 +1,32 @@
-"""A leased job, and one run of its handler."""
+"""The interface of a job's handler: its text, steps and waits, and their replay."""
 
 import asyncio
 import inspect
-import logging
 import time
-import traceback
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import asdict
 from datetime import timedelta
 from typing import Any, TypeAlias, TypeVar, overload
 
-from ._agents import Reply, Result
+from ._agents import Result
 from ._answer import AnswerWriter
 from ._checkpoint import Checkpoint
-from ._errors import AccordError, LeaseLostError, PermanentError
-from ._http import Http, path_segment
+from ._errors import AccordError, PermanentError, ReplayError
+from ._failures import rebuild_exception, save_exception
 from ._json import Json, dumps, loads, without_none
 from ._lease import Lease
-from ._logging import log
 from ._models import Message
 from ._state import State
+from ._waits import Wait, current_branch
 
 T = TypeVar("T")
 AsyncHandler: TypeAlias = Callable[["AsyncJob"], Awaitable[Result]]
 
-_ERROR_CHARS_MAX = 500
-# Bounds the wait for a node, and for the handler's cleanup, when a worker stops.
-_CLEANUP_S_MAX = 5.0
-# The cluster would refuse the same action in every attempt.
-_PERMANENT_STATUSES = (400, 403, 413, 422)
+# The time that parallel branches get to reach their next step or wait.
+_SETTLE_S = 0.1
+# A replay waits this much longer than the first run for the handler to cancel a step again.
+_CANCEL_MARGIN_S = 5.0
 # The text that each enclosing step has streamed, outermost first.
 _step_texts = ContextVar[tuple[list[str], ...]]("accord_client.step_texts", default=())
 
@@ -58,19 +54,25 @@ class JobFields:
 class AsyncJob(JobFields):
     """The argument of a handler, which runs again from its start after each wait or failure."""
 
-    _checkpoint: Checkpoint
-
-    def __init__(self, http: Http, request: Json) -> None:
+    def __init__(self, request: Json, lease: Lease, checkpoint: Checkpoint) -> None:
         super().__init__(request)
-        ids = (path_segment("an id", it) for it in (self.server_id, self.channel_id, self.id))
-        path = "/api/servers/{}/channels/{}/jobs/{}".format(*ids)
         self._request = request
-        self._lease = Lease(http, path, request["lease"], request.get("lease_ms"))
-        self._writer = AnswerWriter(self._lease)
-        self._step_names: set[str] = set()
-        self._steps_running = 0
-        self._step_ended = asyncio.Event()
+        self._lease = lease
+        self._checkpoint = checkpoint
+        self._steps = checkpoint.steps
+        self._waits = checkpoint.waits
+        self._writer = AnswerWriter(lease, request, checkpoint.text_bytes)
+        self._began_at = time.monotonic()
+        # The number of running steps and other calls that a new wait must not cut short.
+        self._busy = 0
+        self._call_ended = asyncio.Event()
         self._wait_turn = asyncio.Lock()
+        self._save_turn = asyncio.Lock()
+        self._has_skipped_text = False
+        # Once set, the handler's remaining tasks can begin no step or wait.
+        self._is_over = False
+        # Ends the job, even if the handler catches the error.
+        self._fatal = asyncio.Future[ReplayError]()
         # Whether the loss of the lease cancels the handler's task.
         self._is_interruptible = True
 
@@ -98,41 +100,64 @@ class AsyncJob(JobFields):
     async def step(self, name: str, function: Callable[[], T]) -> T: ...
     async def step(self, name: str, function: Callable[[], Any]) -> Any:
         """Calls a function and checkpoints its JSON result. A replay returns it without a call."""
-        if await self._begin_step(name):
+        if await self._begin_step(name, current_branch()):
             try:
                 with record_text() as texts:
                     value = function()
                     if inspect.isawaitable(value):
                         value = await value
                 await self._save_step(name, value, texts)
-            finally:
-                await self._end_step(name)
+            except BaseException as error:
+                await self._end_step(name, error, texts)
+                raise
+            await self._end_step(name, None, texts)
         return self._step_value(name)
 
     async def ask(
-        self, message: str, *, data: Json | None = None, timeout: float | timedelta | None = None
+        self,
+        message: str,
+        *,
+        key: str | None = None,
+        data: Json | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Message | None:
         """Posts a question, and ends this run. In the next run, it returns the asker's reply.
 
-        It returns None after `timeout` seconds without a reply, or after 30 days.
+        `key` identifies the question, or else its text and data do. It returns None after
+        `timeout` seconds without a reply, or after 30 days.
         """
-        until = None if timeout is None else _unix_ms_after(timeout)
-        answer = await self._wait(without_none(message=message, data=data, until=until))
-        return Message.from_json(answer) if answer else None
+        question = without_none(message=message, data=data)
+        return await self._wait(current_branch(), key, question, timeout)
 
-    async def sleep(self, seconds: float | timedelta) -> None:
+    async def sleep(self, seconds: float | timedelta, *, key: str | None = None) -> None:
         """Ends this run. The next one begins after up to 30 days, and continues here."""
-        await self._wait({"until": _unix_ms_after(seconds)})
+        await self._wait(current_branch(), key, None, seconds)
+
+    async def _call(self, handler: AsyncHandler) -> Result:
+        # A job that was started from a step of another job does not belong to that step.
+        _step_texts.set(())
+        self._waits.root = current_branch()
+        return None if self._checkpoint.result else await handler(self)
+
+    @property
+    def _may_lack_text(self) -> bool:
+        """True if text was skipped as stored, but the wait that would confirm it has not come."""
+        checkpoint = self._checkpoint
+        return checkpoint.lacks_text or (self._has_skipped_text and checkpoint.is_text_stored)
 
     def _check(self) -> None:
         if self._lease.is_released:
             raise _Suspended
         self._lease.check()
+        if self._fatal.done() or (self._is_over and not _step_texts.get()):
+            raise _Suspended
 
     def _skips_text(self) -> bool:
         self._check()
         # A running step needs its text for the checkpoint.
-        return self._checkpoint.is_text_stored and not _step_texts.get()
+        skips = self._checkpoint.is_text_stored and not _step_texts.get()
+        self._has_skipped_text |= skips
+        return skips
 
     async def _write(self, text: str) -> None:
         if not isinstance(text, str):
@@ -141,22 +166,41 @@ class AsyncJob(JobFields):
         self._check()
         for texts in _step_texts.get():
             texts.append(text)
-        if not self._checkpoint.is_text_stored:
+        if self._checkpoint.is_text_stored:
+            self._has_skipped_text |= bool(text)
+        else:
             await self._writer.write(text)
         # Lets text and heartbeats go out even if the handler awaits nothing else.
         await asyncio.sleep(0)
 
-    async def _begin_step(self, name: str) -> bool:
-        """Returns whether the step must run. Otherwise it repeats the step's text."""
-        self._check()
-        if not isinstance(name, str) or name in self._step_names:
-            raise PermanentError(f"each step needs a string as its own name, unlike {name!r}")
-        self._step_names.add(name)
-        if saved := self._checkpoint.steps.get(name):
-            await self._write(saved.get("text", ""))
-            return False
-        self._steps_running += 1
+    async def _begin_step(self, name: str, branch: object) -> bool:
+        """Returns whether the step must run. Otherwise it repeats the step's text and failure."""
+        # A step that began while a wait is being sent could not be saved.
+        async with self._wait_turn:
+            self._check()
+        failure = self._steps.begin(name)
+        self._waits.record_step(branch, name)
+        with self._delaying_waits():
+            if failure:
+                await self._repeat_failure(name, failure)
+            if "value" in (saved := self._steps.records.get(name, {})):
+                await self._write(saved.get("text", ""))
+                return False
+        self._busy += 1
         return True
+
+    async def _repeat_failure(self, name: str, failure: Json) -> None:
+        """Returns only if the handler had cancelled the step, and does not do so in this run."""
+        try:
+            await self._write(failure["streamed"])
+            if "cancelled_s" not in failure:
+                raise rebuild_exception(failure)
+            await asyncio.sleep(failure["cancelled_s"] + _CANCEL_MARGIN_S)
+        except BaseException as error:
+            self._steps.fail(name, error, failure, is_saved=True)
+            raise
+        self._check()
+        self._steps.forget_failure(name, failure)
 
     async def _save_step(self, name: str, value: object, texts: list[str]) -> None:
         try:
@@ -164,105 +208,135 @@ class AsyncJob(JobFields):
             step = {"value": loads(dumps(value).encode())}
         except (TypeError, ValueError) as error:
             raise PermanentError(f"the result of step {name!r} is not JSON: {error}") from error
-        self._checkpoint.steps[name] = step | without_none(text="".join(texts) or None)
+        self._steps.succeed(name, step | without_none(text="".join(texts) or None))
         try:
-            await self._lease.save(self._checkpoint.to_json())
+            await self._save(name)
+        except asyncio.CancelledError:
+            self._steps.unsent.add(name)
+            raise
         except AccordError as error:
-            del self._checkpoint.steps[name]
+            self._steps.forget_value(name)
             if error.status == 413:
                 raise PermanentError(f"step {name!r} does not fit: {error}") from error
             raise
+        finally:
+            self._steps.uploading.discard(name)
 
-    async def _end_step(self, name: str) -> None:
-        if name not in self._checkpoint.steps:
-            # The handler may try it again.
-            self._step_names.discard(name)
-        self._steps_running -= 1
-        self._step_ended.set()
+    async def _save(self, *names: str) -> None:
+        async with self._save_turn:
+            body = self._checkpoint.changes(*names)
+            await self._lease.save(body)
+            self._checkpoint.acknowledge(body)
+
+    async def _end_step(self, name: str, error: BaseException | None, texts: list[str]) -> None:
+        self._end_call()
+        if isinstance(error, Exception):
+            record = save_exception(error)
+        elif isinstance(error, asyncio.CancelledError):
+            record = {"cancelled_s": round(time.monotonic() - self._began_at, 3)}
+        else:
+            return
+        self._steps.fail(name, error, record | {"streamed": "".join(texts)}, is_saved=False)
 
     def _step_value(self, name: str) -> Any:
         # A copy, so that the handler cannot change the checkpoint.
-        return loads(dumps(self._checkpoint.steps[name]["value"]))
+        return loads(dumps(self._steps.records[name]["value"]))
 
-    async def _wait(self, body: Json) -> Json | None:
+    async def _wait(
+        self,
+        branch: object,
+        key: str | None,
+        question: Json | None,
+        delay: float | timedelta | None,
+    ) -> Message | None:
         if _step_texts.get():
-            # A replay would skip the wait with the step, and give its answer to the next wait.
-            raise PermanentError("ask and sleep cannot be called inside a step")
-        async with self._wait_turn:
-            self._check()
-            if self._checkpoint.has_finished_wait:
-                return self._checkpoint.pass_wait()
-            while self._steps_running:
-                self._step_ended.clear()
-                await self._step_ended.wait()
-            await self._writer.flush()
-            checkpoint = self._checkpoint.to_json_for_wait(is_question="message" in body)
-            await self._lease.act("wait", body | {"checkpoint": checkpoint})
+            # The wait would end the run before the step is saved.
+            raise ReplayError("ask and sleep cannot be called inside a step")
+        self._check()
+        try:
+            wait = self._waits.begin(branch, key, question)
+            try:
+                if finished := await self._pass(wait, branch):
+                    return Message.from_json(finished.answer) if finished.answer else None
+                await self._suspend(wait, branch, key, question, delay)
+            finally:
+                self._waits.end(wait, branch)
+        except ReplayError as error:
+            self._fatal.set_result(error)
         raise _Suspended
 
-    async def _run(self, handler: AsyncHandler) -> None:
-        """Runs the handler with heartbeats, and reports its result. A cancellation fails it."""
-        handling = asyncio.create_task(self._call(handler))
-        keeping = asyncio.create_task(self._lease.keep())
-        self._lease.on_lost = lambda: self._is_interruptible and handling.cancel()
-        try:
-            await asyncio.wait([handling])
-            if self._lease.is_held:
-                await self._finish(handling)
-        except asyncio.CancelledError:
-            await self._abandon(handling)
-            raise
-        finally:
-            keeping.cancel()
-            self._writer.close()
-            # asyncio logs an exception that is never retrieved.
-            handling.add_done_callback(lambda task: task.cancelled() or task.exception())
-        if self._lease.lost:
-            log(logging.INFO, f"job {self.id} was cancelled: {self._lease.lost}")
+    async def _pass(self, wait: Wait, branch: object) -> Wait | None:
+        """Returns the finished wait that this call repeats, if there is one."""
+        waits, is_root = self._waits, branch is self._waits.root
+        if wait not in waits.finished:
+            if is_root and any(it.id is None for it in waits.finished):
+                # A parallel question would show that positions are uncertain.
+                await asyncio.sleep(_SETTLE_S)
+            wait = waits.match_by_position(wait, branch)
+            if wait not in waits.finished:
+                return None
+        wait.is_taken = True
+        if not is_root and wait is waits.finished[-1]:
+            # The other branches first repeat their stored text, and reveal an equal question.
+            with self._delaying_waits():
+                await asyncio.sleep(_SETTLE_S)
+        self._check()
+        wait.is_passed = True
+        return wait
 
-    async def _call(self, handler: AsyncHandler) -> Result:
-        # A job that was started from a step of another job does not belong to that step.
-        _step_texts.set(())
-        saved, answer = self._request.get("checkpoint"), self._request.get("input")
-        self._checkpoint = Checkpoint(saved, self.attempt, answer)
-        return await handler(self)
-
-    async def _finish(self, handling: asyncio.Task[Result]) -> None:
-        if handling.cancelled():
-            return await self._fail("the handler was cancelled", retry=True)
-        if error := handling.exception():
-            is_refused = _is_permanent(error) and error is self._lease.refusal
-            is_permanent = is_refused or isinstance(error, PermanentError)
-            return await self._report(error, retry=not is_permanent)
-        try:
-            body = _completion(handling.result())
+    async def _suspend(
+        self,
+        wait: Wait,
+        branch: object,
+        key: str | None,
+        question: Json | None,
+        delay: float | timedelta | None,
+    ) -> None:
+        while True:
+            await self._until_idle()
+            if branch is not self._waits.root:
+                await asyncio.sleep(_SETTLE_S)
+            if not self._busy:
+                break
+        async with self._wait_turn:
+            self._check()
+            self._waits.check_progress(wait, branch)
             await self._writer.flush()
-            await self._lease.act("complete", body)
-        except LeaseLostError:
-            pass
-        except (AccordError, TypeError, ValueError) as refusal:
-            await self._report(refusal, retry=not _is_permanent(refusal))
+            if self._may_lack_text and self._lease.has_level_12:
+                return await self._restart()
+            # Without `release`, a restart uses an attempt, so there is only one at the end.
+            self._checkpoint.lacks_text = self._may_lack_text
+            body = {} if delay is None else await self._lease.deadline(duration_ms(delay))
+            if question and key and self._lease.has_level_12:
+                body["key"] = key
+            body |= self._checkpoint.for_wait(wait, self._writer.size, is_question=bool(question))
+            return await self._lease.act("wait", body | (question or {}))
 
-    async def _report(self, error: BaseException, *, retry: bool) -> None:
-        trace = "".join(traceback.format_exception(error)).rstrip()
-        log(logging.WARNING, f"attempt {self.attempt} of job {self.id} failed:\n{trace}")
-        await self._fail(f"{type(error).__name__}: {error}", retry=retry)
+    async def _restart(self) -> None:
+        """Ends this run. The next one writes the whole answer again."""
+        self._steps.keep_failures()
+        if self._lease.has_level_12:
+            await self._lease.act("release", self._checkpoint.for_release())
+        else:
+            await self._save()
+            await self._lease.act("fail", {"error": "the answer must be written again"})
 
-    async def _fail(self, error: str, *, retry: bool) -> None:
-        self._writer.close()
-        text = error[:_ERROR_CHARS_MAX].encode(errors="replace").decode()
-        # If this fails too, the lease expires, and the job is retried.
-        with suppress(AccordError):
-            await self._lease.act("fail", {"error": text, "retry": retry})
+    async def _until_idle(self) -> None:
+        while self._busy:
+            self._call_ended.clear()
+            await self._call_ended.wait()
 
-    async def _abandon(self, handling: asyncio.Task[Result]) -> None:
-        """Releases the job, so that another worker need not wait for the lease to expire."""
-        self._writer.close()
-        with suppress(TimeoutError, AccordError):
-            async with asyncio.timeout(_CLEANUP_S_MAX):
-                await self._lease.abandon("the worker has stopped")
-        await asyncio.wait([handling], timeout=_CLEANUP_S_MAX)
-        handling.cancel()
+    @contextmanager
+    def _delaying_waits(self) -> Iterator[None]:
+        self._busy += 1
+        try:
+            yield
+        finally:
+            self._end_call()
+
+    def _end_call(self) -> None:
+        self._busy -= 1
+        self._call_ended.set()
 
 
 @contextmanager
@@ -276,29 +350,6 @@ def record_text() -> Iterator[list[str]]:
         _step_texts.reset(token)
 
 
-def webhook_request(body: bytes | str | Mapping[str, Any], headers: Mapping[str, str]) -> Json:
-    """Gives a webhook's request the form of a claim."""
-    request = dict(body) if isinstance(body, Mapping) else loads(body)
-    given = {name.lower(): value for name, value in headers.items()}
-    if not isinstance(request, dict) or "job" not in request:
-        raise ValueError("the body is not a webhook's request")
-    if "accord-lease" not in given or "accord-attempt" not in given:
-        raise ValueError("the request needs the headers Accord-Lease and Accord-Attempt")
-    # The body's own `attempt` is always 1.
-    return request | {"lease": given["accord-lease"], "attempt": int(given["accord-attempt"])}
-
-
-def _completion(result: object) -> Json:
-    reply = Reply(result) if isinstance(result, str | None) else result
-    if not isinstance(reply, Reply):
-        raise TypeError(f"a handler returns a string, a Reply or None, not {type(reply).__name__}")
-    return without_none(**asdict(reply))
-
-
-def _is_permanent(error: BaseException) -> bool:
-    return not isinstance(error, AccordError) or error.status in _PERMANENT_STATUSES
-
-
-def _unix_ms_after(delay: float | timedelta) -> int:
+def duration_ms(delay: float | timedelta) -> int:
     seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
-    return round((time.time() + max(seconds, 0)) * 1000)
+    return round(max(seconds, 0) * 1000)

@@ -243,6 +243,9 @@ class Message(Model):
     # Set only in a job's `history` and in an inbox, if part of the text was left out.
     shortened: bool = False
     mentions: tuple[str, ...] = ()
+    # These mark an agent's failure notice, and an answer that was cut.
+    failed: bool = False
+    truncated: bool = False
 
     @property
     def time(self) -> datetime:
@@ -266,14 +269,21 @@ class Message(Model):
     def _changed_fields(self, change: Edited | Deleted | Reacted | Appended) -> Json:
         match change:
             case Edited(message=text, data=data, edited_at=at, streaming=streaming):
-                return {"message": text, "data": data, "edited_at": at, "streaming": streaming}
+                flags = {"failed": change.failed, "truncated": change.truncated}
+                return {
+                    "message": text,
+                    "data": data,
+                    "edited_at": at,
+                    "streaming": streaming,
+                } | flags
             case Deleted():
                 content: Json = {"message": "", "data": None, "reactions": (), "edited_at": None}
                 flags = {"deleted": True, "streaming": False, "interrupted": False}
-                return content | flags | {"mentions": ()}
+                return content | flags | {"mentions": (), "failed": False, "truncated": False}
             case Appended(text=text, end=end, interrupted=interrupted):
                 text = self.message + text
-                return {"message": text, "streaming": not end, "interrupted": interrupted}
+                flags = {"failed": change.failed, "truncated": change.truncated}
+                return {"message": text, "streaming": not end, "interrupted": interrupted} | flags
             case Reacted(key=key):
                 by_key = {reaction.key: reaction for reaction in self.reactions}
                 is_mine = change.on if change.me else key in by_key and by_key[key].me

@@ -73,13 +73,17 @@ class Accord:
         concurrency: int = CONCURRENCY_DEFAULT,
         lease_ms: int | None = None,
         drain: float | None = DRAIN_S_DEFAULT,
+        allow_edits: bool = False,
     ) -> Iterator[Worker]:
         """Runs the handler for the jobs of a server's agent, or of the cluster's without `server`.
 
         When the block ends, running jobs get `drain` seconds to finish, and are then released.
+        Without `allow_edits`, a job fails if its command is edited after a step or a wait.
         """
         run = on_thread(self._loop, handler)
-        starting = self._client._start_worker(agent, run, server, concurrency, lease_ms, drain)
+        starting = self._client._start_worker(
+            agent, run, server, concurrency, lease_ms, drain, allow_edits
+        )
         worker = self._loop.run(starting)
         try:
             yield Worker(self._loop, worker)
@@ -88,10 +92,16 @@ class Accord:
                 self._loop.run(worker._exit())
 
     def run_job(
-        self, body: bytes | str | Mapping[str, Any], headers: Mapping[str, str], handler: Handler
+        self,
+        body: bytes | str | Mapping[str, Any],
+        headers: Mapping[str, str],
+        handler: Handler,
+        *,
+        allow_edits: bool = False,
     ) -> None:
         """Runs the handler for a webhook's request. Verify its signature and respond 202 first."""
-        self._loop.run(self._client.run_job(body, headers, on_thread(self._loop, handler)))
+        run = on_thread(self._loop, handler)
+        self._loop.run(self._client.run_job(body, headers, run, allow_edits=allow_edits))
 
     @contextmanager
     def consume(
@@ -387,6 +397,9 @@ class Accord:
         provider: str | None = None,
         system_prompt: str | None = None,
         state: bool | None = None,
+        attempts_max: int | None = None,
+        backoff_max_ms: int | None = None,
+        serial: bool | None = None,
     ) -> AgentInfo:
         """Adds an agent to a server, or replaces its whole definition."""
         return self._loop.run(
@@ -402,6 +415,9 @@ class Accord:
                 provider=provider,
                 system_prompt=system_prompt,
                 state=state,
+                attempts_max=attempts_max,
+                backoff_max_ms=backoff_max_ms,
+                serial=serial,
             )
         )
 
@@ -440,3 +456,11 @@ class Accord:
     def delete_subscription(self, name: str, *, server: str | None = None) -> None:
         """Deletes a subscription and its progress, if it exists."""
         self._loop.run(self._client.delete_subscription(name, server=server))
+
+    def isolate_batch(self, name: str, receipt: str, *, server: str | None = None) -> None:
+        """Halves a pushed batch of the subscription's `failing`, until one event fails alone."""
+        self._loop.run(self._client.isolate_batch(name, receipt, server=server))
+
+    def skip_batch(self, name: str, receipt: str, *, server: str | None = None) -> None:
+        """Drops a batch of the subscription's `failing`, so that its channel continues."""
+        self._loop.run(self._client.skip_batch(name, receipt, server=server))

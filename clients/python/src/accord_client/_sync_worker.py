@@ -6,10 +6,11 @@ from typing import TypeAlias, TypeVar, cast
 
 from ._agents import Result
 from ._job import AsyncHandler, AsyncJob, JobFields, record_text
-from ._json import Json
+from ._json import Json, without_none
 from ._loop import LoopThread
 from ._models import Message
 from ._threads import run_in_thread
+from ._waits import current_branch
 from ._worker import AsyncWorker
 
 T = TypeVar("T")
@@ -37,29 +38,38 @@ class Job(JobFields):
 
     def step(self, name: str, function: Callable[[], T]) -> T:
         """Calls a function and checkpoints its JSON result. A replay returns it without a call."""
-        if self._loop.run(self._job._begin_step(name)):
+        if self._loop.run(self._job._begin_step(name, current_branch())):
             try:
                 with record_text() as texts:
                     value = function()
                 self._loop.run(self._job._save_step(name, value, texts))
-            finally:
-                self._loop.run(self._job._end_step(name))
+            except BaseException as error:
+                self._loop.run(self._job._end_step(name, error, texts))
+                raise
+            self._loop.run(self._job._end_step(name, None, texts))
         return cast(T, self._job._step_value(name))
 
-    # generate_sync.py writes the rest of this class. Do not edit it.
-
     def ask(
-        self, message: str, *, data: Json | None = None, timeout: float | timedelta | None = None
+        self,
+        message: str,
+        *,
+        key: str | None = None,
+        data: Json | None = None,
+        timeout: float | timedelta | None = None,
     ) -> Message | None:
         """Posts a question, and ends this run. In the next run, it returns the asker's reply.
 
-        It returns None after `timeout` seconds without a reply, or after 30 days.
+        `key` identifies the question, or else its text and data do. It returns None after
+        `timeout` seconds without a reply, or after 30 days.
         """
-        return self._loop.run(self._job.ask(message, data=data, timeout=timeout))
+        question = without_none(message=message, data=data)
+        return self._loop.run(self._job._wait(current_branch(), key, question, timeout))
 
-    def sleep(self, seconds: float | timedelta) -> None:
+    def sleep(self, seconds: float | timedelta, *, key: str | None = None) -> None:
         """Ends this run. The next one begins after up to 30 days, and continues here."""
-        self._loop.run(self._job.sleep(seconds))
+        self._loop.run(self._job._wait(current_branch(), key, None, seconds))
+
+    # generate_sync.py writes the rest of this class. Do not edit it.
 
 
 class Worker:
@@ -82,6 +92,7 @@ class Worker:
 
 def on_thread(loop: LoopThread, handler: Handler) -> AsyncHandler:
     def call(job: AsyncJob) -> Result:
+        job._waits.root = current_branch()
         try:
             return handler(Job(loop, job))
         except (StopIteration, SystemExit, KeyboardInterrupt) as error:
@@ -89,7 +100,7 @@ def on_thread(loop: LoopThread, handler: Handler) -> AsyncHandler:
             raise RuntimeError(f"the handler raised {error!r}") from error
 
     async def run(job: AsyncJob) -> Result:
-        # A thread cannot be cancelled, so it counts against the concurrency until it returns.
+        # A thread cannot be cancelled, so the run waits for it to return.
         job._is_interruptible = False
         return await run_in_thread(lambda: call(job), name="accord-job")
 

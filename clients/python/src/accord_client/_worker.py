@@ -3,14 +3,21 @@
 import asyncio
 from contextlib import suppress
 
-from ._errors import ClosedError
+import httpx
+
+from ._checkpoint import has_level_12
+from ._errors import AccordError, ClosedError
 from ._http import Http, LongPoll, needs_route, parse_json
-from ._job import AsyncHandler, AsyncJob
-from ._json import without_none
+from ._job import AsyncHandler
+from ._json import Json, without_none
+from ._lease import Lease
 from ._reader import LoopBound
+from ._run import CLEANUP_S_MAX, run_job
 
 CONCURRENCY_DEFAULT = 4
 DRAIN_S_DEFAULT = 30.0
+# A stop waits for the claim in flight, because its response may hold a job.
+_CLAIM_WAIT_MS = 1000
 
 
 class AsyncWorker(LoopBound):
@@ -24,12 +31,18 @@ class AsyncWorker(LoopBound):
         concurrency: int,
         lease_ms: int | None,
         drain: float | None,
+        allow_edits: bool,
     ) -> None:
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
         super().__init__()
         self._http = http
-        self._claim = LongPoll(http, path, without_none(lease_ms=lease_ms))
+        self._claim = LongPoll(
+            http, path, without_none(lease_ms=lease_ms, steps=True), _CLAIM_WAIT_MS
+        )
+        self._polling: asyncio.Task[httpx.Response] | None = None
+        self._allow_edits = allow_edits
+        self._is_cancelling = False
         self._handler = handler
         self._concurrency = concurrency
         self._drain_s = drain
@@ -64,14 +77,16 @@ class AsyncWorker(LoopBound):
         await asyncio.wait([self._running])
 
     def _cancel_jobs(self) -> None:
+        self._is_cancelling = True
         for job in self._jobs:
-            # A second cancellation would interrupt the job's release.
-            if not job.cancelling():
-                job.cancel()
+            # A task that is cancelled before it has started would not release its job.
+            self._loop.call_soon(_cancel_once, job)
 
     async def _run(self) -> None:
         try:
             await asyncio.wait([self._claiming])
+            # This comes first, because the claim could take a job that this worker releases.
+            await self._end_claim()
             if self._jobs:
                 await asyncio.wait(self._jobs, timeout=self._drain_s)
             self._cancel_jobs()
@@ -85,8 +100,32 @@ class AsyncWorker(LoopBound):
             while True:
                 if len(self._jobs) >= self._concurrency:
                     await asyncio.wait(self._jobs, return_when=asyncio.FIRST_COMPLETED)
-                elif (response := await self._claim.send()).status_code != 204:
+                    continue
+                self._polling = asyncio.create_task(self._claim.send())
+                await asyncio.wait([self._polling])
+                polling, self._polling = self._polling, None
+                if (response := polling.result()).status_code != 204:
+                    self._start(parse_json(response))
+
+    async def _end_claim(self) -> None:
+        """Releases the job of a claim in flight. If that would use an attempt, it runs the job."""
+        with suppress(TimeoutError, AccordError):
+            async with asyncio.timeout(CLEANUP_S_MAX):
+                if self._polling and (response := await self._polling).status_code != 204:
                     request = parse_json(response)
-                    job = asyncio.create_task(AsyncJob(self._http, request)._run(self._handler))
-                    self._jobs.add(job)
-                    job.add_done_callback(self._jobs.discard)
+                    if has_level_12(request) or self._is_cancelling:
+                        await Lease(self._http, request).abandon({})
+                    else:
+                        self._start(request)
+
+    def _start(self, request: Json) -> None:
+        running = run_job(self._http, request, self._handler, allow_edits=self._allow_edits)
+        job = asyncio.create_task(running)
+        self._jobs.add(job)
+        job.add_done_callback(self._jobs.discard)
+
+
+def _cancel_once(job: asyncio.Task[None]) -> None:
+    # A second cancellation would interrupt the job's release.
+    if not job.cancelling():
+        job.cancel()

@@ -1,0 +1,296 @@
+"""The replay of handlers, against an in-memory node."""
+
+import asyncio
+import json
+import random
+from contextlib import nullcontext, suppress
+from types import SimpleNamespace
+
+import pytest
+from fake_node import ANSWER_BYTES_MAX, NOW_S, FakeNode, message, simulate
+
+from accord_client import RetryLater
+from accord_client._failures import rebuild_exception, save_exception
+from accord_client._run import run_job
+from accord_client._worker import AsyncWorker
+
+
+@pytest.fixture(params=[11, 12])
+def node(request):
+    return FakeNode(request.param)
+
+
+def decline():
+    raise ConnectionError("declined")
+
+
+class RandomJob:
+    """A random handler, whose timing, failures, stops and crashes differ in each run."""
+
+    def __init__(self, seed):
+        self.random = random.Random(seed)
+        self.node = FakeNode(self.random.choice([11, 12]))
+        self.node.latency = lambda: self.random.uniform(0, 0.02)
+        self.plan = self.sequence("", depth=2)
+        self.faults_left = 8
+        self.violations, self.asked = [], set()
+
+    def sequence(self, path, depth):
+        kinds = ["step", "caught", "timeout", "text", "data", "key", "sleep", *["fork"] * depth]
+        plan = []
+        for index in range(self.random.randint(1, 3)):
+            kind, name = self.random.choice(kinds), f"{path}/{index}"
+            branches = [self.sequence(name + it, depth - 1) for it in "abc" if kind == "fork"]
+            plan.append((kind, name, branches))
+        return plan
+
+    def has_fault(self):
+        has_fault = self.faults_left > 0 and self.random.random() < 0.3
+        self.faults_left -= has_fault
+        return has_fault
+
+    def expect(self, condition, violation):
+        if not condition:
+            self.violations.append(violation)
+
+    async def step(self, job, name):
+        async def effect():
+            self.expect(not self.node.has_saved(name), f"{name} ran again")
+            self.expect(not self.node.has_saved(f"{name} fallback"), f"{name} changed its path")
+            await asyncio.sleep(self.random.uniform(0, 0.5))
+            return decline() if self.has_fault() else name
+
+        self.expect(await job.step(name, effect) == name, f"{name} got another result")
+
+    async def follow(self, job, plan):
+        for kind, name, branches in plan:
+            await asyncio.sleep(self.random.choice([0, 0, 0.01, 0.3]))
+            match kind:
+                case "step":
+                    await self.step(job, name)
+                case "caught" | "timeout":
+                    try:
+                        async with asyncio.timeout(0.25 if kind == "timeout" else None):
+                            await self.step(job, name)
+                    except (ConnectionError, TimeoutError):
+                        await self.step(job, f"{name} fallback")
+                case "sleep":
+                    await job.sleep(1)
+                case "fork":
+                    await asyncio.gather(*(self.follow(job, it) for it in branches))
+                case _:
+                    self.asked.add(name)
+                    text = {"text": name, "data": "Sure?", "key": f"Run {self.node.claims}?"}[kind]
+                    data = None if kind == "text" else {"name": name}
+                    reply = await job.ask(text, data=data, key=name if kind == "key" else None)
+                    answered = reply.data["name"] if reply.data else reply.message
+                    self.expect(answered == name, f"{name} got the reply to {answered}")
+
+    async def handler(self, job):
+        await job.stream("begin ")
+        await self.follow(job, self.plan)
+        await job.stream("end")
+
+    async def finish(self):
+        node = self.node
+        while not node.has_ended:
+            run = asyncio.create_task(run_job(node, node.claim(), self.handler, allow_edits=False))
+            if self.has_fault():
+                await asyncio.sleep(self.random.uniform(0, 1))
+                if self.random.random() < 0.5:
+                    node.lease = None  # A crash: nothing more reaches the node.
+                run.cancel()
+            with suppress(asyncio.CancelledError):
+                await run
+            if self.random.random() < 0.05:
+                self.plan = [("text", f"deploy {node.claims}", []), *self.plan]
+
+
+def test_random_handlers_get_their_own_replies_repeat_no_step_and_end():
+    for seed in range(80):
+        job = RandomJob(seed)
+        simulate(job.finish())
+        result = (job.violations, job.node.state, job.node.text, len(job.node.questions))
+        assert result == ([], "complete", "begin end", len(job.asked)), f"seed {seed}"
+
+
+@pytest.mark.parametrize("takes_turns", [False, True])
+def test_equal_parallel_questions_end_the_job_and_swap_no_reply(node, takes_turns):
+    approved = []
+
+    async def handler(job):
+        turn = asyncio.Lock() if takes_turns else nullcontext()
+
+        async def tool(name, seconds):
+            await job.step(name, lambda: asyncio.sleep(seconds))
+            async with turn:
+                with suppress(Exception):
+                    await job.ask("Sure?")
+                approved.append((name, len(node.questions)))
+
+        await asyncio.gather(tool("slow", 2), tool("fast", 1))
+
+    node.finish(handler)
+    assert approved == ([("slow", 2)] if takes_turns else [])
+    assert "its own key" in node.bodies("fail")[0]["error"]
+
+
+def test_a_question_can_be_repeated_in_sequence(node):
+    async def handler(job):
+        for _ in range(2):
+            await job.ask("More?")
+            await asyncio.create_task(job.ask("More?"))
+
+    node.finish(handler)
+    assert (node.state, node.questions) == ("complete", ["More?"] * 4)
+
+
+def test_a_question_that_keeps_changing_ends_the_job(node):
+    node.finish(lambda job: job.ask(f"Run {node.claims}?"))
+    assert "constant key" in node.bodies("fail")[0]["error"]
+
+
+@pytest.mark.parametrize("questions", ["ab", "ba", "a", ""])
+def test_a_deploy_that_changes_the_questions_leaves_the_whole_text(node, questions):
+    async def handler(job, questions):
+        await job.stream("<")
+        for question in questions:
+            await job.stream((await job.ask(question)).message)
+        await job.stream(">")
+
+    node.run(lambda job: handler(job, "b"))
+    node.finish(lambda job: handler(job, questions))
+    assert (node.text, node.questions.count("b")) == (f"<{questions}>", 1)
+
+
+@pytest.mark.parametrize("is_parallel", [False, True])
+def test_a_reply_from_version_0_5_is_used_only_if_its_position_is_certain(node, is_parallel):
+    async def handler(job):
+        await job.step("saved", decline)
+        asks = (job.ask(it) for it in "ab")
+        replies = await asyncio.gather(*asks) if is_parallel else [await it for it in asks]
+        return "".join(it.message for it in replies)
+
+    node.checkpoint = {"version": 1, "steps": {"saved": {"value": 1}}, "answers": []}
+    node.checkpoint |= {"wait_attempt": 1, "waiting": "reply"}
+    node.input = message("b" if is_parallel else "a")
+    node.finish(handler)
+    assert (node.text, len(node.questions)) == ("ab", 2 if is_parallel else 1)
+
+
+class StatusError(Exception):
+    def __init__(self, *, status):
+        self.status, self._response = status, SimpleNamespace(text="busy")
+
+    def __str__(self):
+        return self._response.text
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        KeyError("a"),
+        OSError(2, "gone", "file"),
+        json.JSONDecodeError("bad", "{", 1),
+        StatusError(status=429),
+        ExceptionGroup("all", [ValueError(1)]),
+    ],
+)
+def test_a_replayed_exception_has_its_class_text_and_attributes(error):
+    rebuilt = rebuild_exception(save_exception(error))
+    assert isinstance(rebuilt, type(error))
+    assert str(rebuilt) == str(error)
+    for name in ("errno", "pos", "status"):
+        assert getattr(rebuilt, name, None) == getattr(error, name, None)
+
+
+def test_a_failure_that_ends_the_handler_runs_again_even_if_it_was_saved(node):
+    async def handler(job):
+        try:
+            return await job.step("call", decline if job.attempt == 1 else lambda: "done")
+        except ConnectionError:
+            await job.step("report", int)
+            raise RetryLater(90) from None
+
+    node.finish(handler)
+    assert (node.text, node.attempts) == ("done", 2)
+    assert node.bodies("fail")[0].get("retry_after_ms") == (90_000 if node.level == 12 else None)
+
+
+@pytest.mark.parametrize("allow_edits", [False, True])
+def test_an_edited_command_ends_the_job(node, allow_edits):
+    async def handler(job):
+        await job.ask("Sure?")
+        return job.text
+
+    node.run(handler)
+    node.command, node.command_revision = "edited", 1
+    node.run(handler, allow_edits)
+    assert (node.state, node.text) == (("complete", "edited") if allow_edits else ("failed", ""))
+
+
+def test_a_step_uploads_only_itself():
+    async def handler(job):
+        await asyncio.gather(*(job.step(name, int) for name in "abc"))
+
+    node = FakeNode()
+    node.run(handler)
+    saves = [(*it["steps"], "checkpoint" in it) for it in node.bodies("heartbeat") if it]
+    assert saves == [("a", True), ("b", False), ("c", False)]
+
+
+def test_a_sleep_does_not_depend_on_the_local_clock(node):
+    node.run(lambda job: job.sleep(3600))
+    [body] = node.bodies("wait")
+    assert 3_600_000 <= (body.get("for_ms") or body["until"] - NOW_S * 1000) < 3_900_000
+
+
+@pytest.mark.parametrize("size", [ANSWER_BYTES_MAX, ANSWER_BYTES_MAX + 2])
+@pytest.mark.parametrize("way", ["returned", "replacing", "streamed"])
+@pytest.mark.parametrize("reply", ["stream", "message"])
+def test_a_large_answer_is_whole_or_marked(node, reply, way, size):
+    node, text = FakeNode(node.level, reply), "é" * (size // 2)
+
+    async def handler(job):
+        await job.stream({"returned": "", "replacing": "Working", "streamed": text[:600]}[way])
+        await job.sleep(1)
+        return await job.stream(text[600:]) if way == "streamed" else text
+
+    node.finish(handler)
+    fits = size <= node.answer_bytes_max and (node.level, way) != (11, "replacing")
+    assert node.text == text if fits else node.text.lstrip("é") == " … (cut off)"
+    assert ("truncated" in node.bodies("complete")[0]) == (not fits and node.level == 12)
+
+
+def start_worker(node, handler):
+    node.tokens = SimpleNamespace(get=lambda: asyncio.sleep(0))
+    node.latency = lambda: 1
+    return AsyncWorker(node, "/claim", handler, 1, None, 30, allow_edits=False)
+
+
+def test_a_stop_does_not_strand_a_claim_in_flight(node):
+    async def main():
+        worker = start_worker(node, lambda job: asyncio.sleep(0))
+        await asyncio.sleep(1.5)
+        await worker._exit()
+
+    simulate(main())
+    assert node.actions == [("release" if node.level == 12 else "complete", {})]
+
+
+def test_a_hung_handler_frees_its_slot_once_its_lease_is_lost(node):
+    async def main():
+        async def handler(job):
+            if job.attempt > 1:
+                return worker.stop()
+            node.lease = None
+            with suppress(asyncio.CancelledError):
+                await job.stream("a")
+                await asyncio.Future()
+            return await asyncio.Future()
+
+        worker = start_worker(node, handler)
+        await worker.wait()
+
+    simulate(main())
+    assert (node.state, node.attempts) == ("complete", 2)
