@@ -121,7 +121,8 @@ class Lease:
         reason = "the worker has stopped"
         self.lose(reason)
         # The steps of several unfinished uploads may not fit one action.
-        for release in (body, body | {"steps": {}}) if self.has_level_12 else ():
+        releases: list[Json] = [body, body | {"steps": {}}]
+        for release in releases if self.has_level_12 else ():
             with suppress(AccordError):
                 await self._send("release", dumps(release).encode())
                 return

@@ -269,13 +269,8 @@ class Message(Model):
     def _changed_fields(self, change: Edited | Deleted | Reacted | Appended) -> Json:
         match change:
             case Edited(message=text, data=data, edited_at=at, streaming=streaming):
-                flags = {"failed": change.failed, "truncated": change.truncated}
-                return {
-                    "message": text,
-                    "data": data,
-                    "edited_at": at,
-                    "streaming": streaming,
-                } | flags
+                edit = {"message": text, "data": data, "edited_at": at, "streaming": streaming}
+                return edit | {it: True for it in ("failed", "truncated") if getattr(change, it)}
             case Deleted():
                 content: Json = {"message": "", "data": None, "reactions": (), "edited_at": None}
                 flags = {"deleted": True, "streaming": False, "interrupted": False}

@@ -173,7 +173,7 @@ class Consumer(Reader[Batch]):
     # generate_sync.py writes the rest of this class. Do not edit it.
 
     def ack(self, batch: Batch) -> None:
-        """Acknowledges a batch now. Raises ConflictError if its lease has expired."""
+        """Acknowledges a batch now. Raises ConflictError if its era has ended."""
         self._loop.run(self._consumer.ack(batch))
 
     def nack(self, batch: Batch, delay_ms: int | None = None) -> None:
