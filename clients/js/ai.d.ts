@@ -16,6 +16,8 @@ type Question = {
 type AnswerMetadata = {
     data?: Data;
     interrupted?: boolean;
+    failed?: boolean;
+    truncated?: boolean;
 };
 type AccordUIMessage$1 = UIMessage<AnswerMetadata, {
     question: Question;
@@ -36,11 +38,17 @@ declare class AccordChatTransport {
      */
     loadMessages(): Promise<AccordUIMessage[]>;
     /**
-     * Posts the last message: as the reply to a waiting question, or else as a new command.
+     * Adds the turns of the user's other tabs to the chat, and keeps its answers current.
+     * @param {(update: (messages: AccordUIMessage[]) => AccordUIMessage[]) => void} setMessages That of `useChat`.
+     * @returns {() => void} Ends the subscription.
+     */
+    subscribe(setMessages: (update: (messages: AccordUIMessage[]) => AccordUIMessage[]) => void): () => void;
+    /**
+     * Posts the last message: as the reply to the question that `messages` shows, or else as a new command.
      * @param {Parameters<ChatTransport<UIMessage>["sendMessages"]>[0]} request
      * @returns {Promise<ReadableStream<UIMessageChunk>>}
      */
-    sendMessages({ messages, body, abortSignal }: Parameters<ChatTransport<UIMessage>["sendMessages"]>[0]): Promise<ReadableStream<UIMessageChunk>>;
+    sendMessages({ messages, trigger, messageId, body, abortSignal }: Parameters<ChatTransport<UIMessage>["sendMessages"]>[0]): Promise<ReadableStream<UIMessageChunk>>;
     /**
      * Replays the last answer from its beginning, unless the chat has all of it.
      * @returns {Promise<ReadableStream<UIMessageChunk> | null>}

@@ -4,7 +4,15 @@ import { Message, Change, Accord, AccordError, Options, RequestOptions } from '.
 type SubscriptionEvent = ({
     type: "message";
     pos: string;
-} & Message) | Change | {
+} & Message) | Exclude<Change, {
+    type: "edited" | "appended";
+}> | (Extract<Change, {
+    type: "edited" | "appended";
+}> & {
+    username?: string;
+    agent?: string;
+    message?: string;
+}) | {
     type: "state";
     pos: string;
     set: Record<string, any>;
@@ -38,7 +46,7 @@ type SubscriptionDefinition = {
     /**
      * Default: all. `gap` is always delivered.
      */
-    types?: readonly ("edited" | "deleted" | "reaction" | "appended" | "trimmed" | "message" | "state" | "gap" | "channel_created" | "channel_deleted")[] | undefined;
+    types?: readonly ("message" | "deleted" | "edited" | "reaction" | "appended" | "trimmed" | "state" | "gap" | "channel_created" | "channel_deleted")[] | undefined;
     /**
      * Includes direct conversations. Needs `impersonate`.
      */
@@ -73,6 +81,19 @@ type SubscriptionLag = {
      * Why a pushed batch still fails.
      */
     last_error?: string | undefined;
+    failing?: FailingBatch[] | undefined;
+};
+/**
+ * A batch that keeps failing, and holds up its channel.
+ */
+type FailingBatch = {
+    server: string;
+    channel: string;
+    after: string;
+    pos: string;
+    events: number;
+    attempts: number;
+    receipt: string;
 };
 /**
  * One channel's events above the position `after`, up to `pos`.
@@ -168,10 +189,28 @@ declare function putSubscription(client: Client, server: string | undefined, nam
  * @param {SubscriptionOptions} [options]
  */
 declare function deleteSubscription(client: Client, server: string | undefined, name: string, { signal }?: SubscriptionOptions): Promise<void>;
+/**
+ * Halves a pushed batch that keeps failing, until the failing event is alone.
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {string} name
+ * @param {string} receipt From the subscription's `failing`.
+ * @param {SubscriptionOptions} [options]
+ */
+declare function isolateBatch(client: Client, server: string | undefined, name: string, receipt: string, { signal }?: SubscriptionOptions): Promise<void>;
+/**
+ * Drops a batch that keeps failing, so that its channel continues.
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {string} name
+ * @param {string} receipt From the subscription's `failing`.
+ * @param {SubscriptionOptions} [options]
+ */
+declare function skipBatch(client: Client, server: string | undefined, name: string, receipt: string, { signal }?: SubscriptionOptions): Promise<void>;
 
 /**
  * Iterates over the batches of a subscription. A batch is acknowledged when the loop asks for the next one, and is
- * given back if the loop ends before that.
+ * given back if the loop ends before that. Its lease is renewed meanwhile.
  * @extends {Emitter<{warning: AccordError}>}
  */
 declare class Consumer extends Emitter<{
@@ -225,5 +264,5 @@ type PullOptions = {
 };
 type ConsumerOptions = PullOptions & Pick<Options, "token" | "shuffle" | "timeoutMs">;
 
-export { Consumer, deleteSubscription, getSubscription, listSubscriptions, putSubscription };
-export type { Batch, BatchActions, Client, ConsumerOptions, EventRange, PullOptions, PulledBatch, PushRequest, SubscriptionDefinition, SubscriptionEvent, SubscriptionInfo, SubscriptionLag, SubscriptionOptions };
+export { Consumer, deleteSubscription, getSubscription, isolateBatch, listSubscriptions, putSubscription, skipBatch };
+export type { Batch, BatchActions, Client, ConsumerOptions, EventRange, FailingBatch, PullOptions, PulledBatch, PushRequest, SubscriptionDefinition, SubscriptionEvent, SubscriptionInfo, SubscriptionLag, SubscriptionOptions };

@@ -4,6 +4,17 @@ import { Message, StateRead, Data, Transaction, AccordError, Options, RequestOpt
 /** Fails a job without a further attempt. */
 declare class PermanentError extends Error {
 }
+/** Fails an attempt, and sets the least delay before the next one. */
+declare class RetryLater extends Error {
+    /**
+     * @param {number} afterMs At most an hour of it counts.
+     * @param {{cause?: unknown}} [options]
+     */
+    constructor(afterMs: number, options?: {
+        cause?: unknown;
+    });
+    afterMs: number;
+}
 /** Made by a `Worker`, or by `runJob`. */
 declare class Job {
     /**
@@ -34,7 +45,8 @@ declare class Job {
      */
     stream(source: string | Iterable<string> | AsyncIterable<string>): Promise<void>;
     /**
-     * Runs an action and saves its result as JSON. Later runs of the handler get that result instead.
+     * Runs an action and saves its result as JSON. Later runs of the handler get that result instead, or a copy of
+     * the error if the handler has caught it.
      * @template T
      * @param {string} name
      * @param {() => T | Promise<T>} action
@@ -44,10 +56,12 @@ declare class Job {
     /**
      * Posts a question, and ends this run. Once the asker replies, the handler runs again and gets the reply.
      * @param {string} question
-     * @param {{data?: Data, timeoutMs?: number}} [options] The default timeout is 30 days.
+     * @param {{key?: string, data?: Data, timeoutMs?: number}} [options] `key` identifies the question in later runs,
+     *   instead of its text and data. The default timeout is 30 days.
      * @returns {Promise<JobMessage | undefined>} `undefined` after the timeout.
      */
-    ask(question: string, { data, timeoutMs }?: {
+    ask(question: string, { key, data, timeoutMs }?: {
+        key?: string;
         data?: Data;
         timeoutMs?: number;
     }): Promise<JobMessage | undefined>;
@@ -59,7 +73,7 @@ declare class Job {
     sleep(time: number | Date): Promise<void>;
     #private;
 }
-type JobMessage = Pick<Message, "id" | "seq" | "timestamp" | "username" | "message"> & Pick<Message, "reply_to" | "agent" | "data" | "thread"> & {
+type JobMessage = Pick<Message, "id" | "seq" | "timestamp" | "username" | "message"> & Pick<Message, "reply_to" | "agent" | "data" | "thread" | "failed"> & {
     shortened?: boolean;
 };
 /**
@@ -76,7 +90,14 @@ type JobRequest = {
     history?: JobMessage[] | undefined;
     state?: StateRead | undefined;
     checkpoint?: unknown;
+    steps?: Record<string, unknown> | undefined;
     input?: JobMessage | undefined;
+    /**
+     * Present from feature level 12, which has steps and `release`.
+     */
+    command_revision?: number | undefined;
+    message_bytes_max?: number | undefined;
+    answer_bytes_max?: number | undefined;
 };
 type JobResult = {
     /**
@@ -102,11 +123,18 @@ type JobEnd = {
     /**
      * `lost` includes a cancelled job.
      */
-    outcome: "completed" | "waiting" | "failed" | "lost";
+    outcome: "completed" | "waiting" | "released" | "failed" | "lost";
     /**
      * Why the attempt failed, or the lease was lost.
      */
     error?: unknown;
+};
+type Wait = {
+    message?: string;
+    data?: Data;
+    key?: string;
+    forMs?: number;
+    until?: number;
 };
 /**
  * The run behind a job.
@@ -115,11 +143,7 @@ type JobHost = {
     signal: AbortSignal;
     stream: (source: Iterable<string> | AsyncIterable<string>) => Promise<void>;
     step: (name: string, action: () => unknown) => Promise<any>;
-    wait: (request: {
-        until?: number;
-        message?: string;
-        data?: Data;
-    }) => Promise<any>;
+    wait: (wait: Wait) => Promise<any>;
 };
 
 /** @template Events The value of each event, by its name. */
@@ -151,13 +175,14 @@ declare class Emitter<Events> {
  * @param {string | readonly string[]} urls The nodes.
  * @param {{body: JobRequest, headers: Headers | Record<string, string | string[] | undefined>}} request
  * @param {Handler} handler
- * @param {Pick<WorkerOptions, "leaseMs" | "shuffle" | "timeoutMs">} [options] `leaseMs` is the agent's `lease_ms`.
+ * @param {Pick<WorkerOptions, "leaseMs" | "allowEdits" | "shuffle" | "timeoutMs">} [options]
+ *   `leaseMs` is the agent's `lease_ms`.
  * @returns {Promise<JobEnd>} Never rejects.
  */
 declare function runJob(urls: string | readonly string[], { body, headers }: {
     body: JobRequest;
     headers: Headers | Record<string, string | string[] | undefined>;
-}, handler: Handler, options?: Pick<WorkerOptions, "leaseMs" | "shuffle" | "timeoutMs">): Promise<JobEnd>;
+}, handler: Handler, options?: Pick<WorkerOptions, "leaseMs" | "allowEdits" | "shuffle" | "timeoutMs">): Promise<JobEnd>;
 
 /**
  * Claims the jobs of one agent, and runs a handler for each.
@@ -186,7 +211,7 @@ declare class Worker extends Emitter<WorkerEvents> {
      */
     request<T = any>(path: string, options?: RequestOptions): Promise<T>;
     /**
-     * Stops claiming, and lets running jobs finish. After `graceMs`, their attempts fail, so another worker gets them.
+     * Stops claiming, and lets running jobs finish. After `graceMs`, it releases them to other workers.
      * @param {{graceMs?: number}} [options] Default: 30,000.
      */
     stop({ graceMs }?: {
@@ -208,6 +233,10 @@ type ClaimOptions = {
      * How long a job waits for a worker that has died. Default: the agent's, or 30,000.
      */
     leaseMs?: number | undefined;
+    /**
+     * Continues a job whose command was edited after a step or a wait, instead of failing it.
+     */
+    allowEdits?: boolean | undefined;
 };
 type WorkerOptions = ClaimOptions & Pick<Options, "token" | "shuffle" | "timeoutMs">;
 type WorkerEvents = {
@@ -218,10 +247,10 @@ type WorkerEvents = {
         job: Job;
     };
     /**
-     * A claim has failed, and will be retried.
+     * A claim has failed and will be retried, or a handler hangs.
      */
     warning: AccordError;
 };
 
-export { Job, PermanentError, Worker, runJob };
-export type { ClaimOptions, Handler, HandlerResult, JobEnd, JobHost, JobMessage, JobRequest, JobResult, WorkerEvents, WorkerOptions };
+export { Job, PermanentError, RetryLater, Worker, runJob };
+export type { ClaimOptions, Handler, HandlerResult, JobEnd, JobHost, JobMessage, JobRequest, JobResult, Wait, WorkerEvents, WorkerOptions };

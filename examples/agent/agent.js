@@ -21,7 +21,7 @@ const TURNS_MAX = 8;
 async function answer(job) {
   /** @type {ModelMessage[]} */
   const messages = [...job.history, { ...job.command, message: job.text }]
-    .filter(({ message }) => message)
+    .filter(({ message, failed }) => message && !failed)
     .map(({ agent, message }) => ({ role: agent ? "assistant" : "user", content: message }));
   const usage = { input_tokens: 0, output_tokens: 0 };
   for (let turns = 0; turns < TURNS_MAX; turns++) {
@@ -34,7 +34,9 @@ async function answer(job) {
     const content = [];
     for (const { approvalId, toolCall } of turn.approvals) {
       const { order, amount } = /** @type {z.infer<typeof refundSchema>} */ (toolCall.input);
-      const reply = await job.ask(`Refund $${amount} for order ${order}? Reply yes or no.`);
+      const reply = await job.ask(`Refund $${amount} for order ${order}? Reply yes or no.`, {
+        key: approvalId,
+      });
       const approved = /^\s*y(es)?\W*$/i.test(reply?.message ?? "");
       content.push({ type: "tool-approval-response", approvalId, approved, reason: reply?.message });
     }
@@ -76,7 +78,7 @@ function refundTool(job) {
     inputSchema: refundSchema,
     execute: (input, { toolCallId }) =>
       job.step(`refund ${toolCallId}`, async () => {
-        // A crash before the checkpoint repeats a step, so give a real payment service this idempotency key.
+        // A crash before its result is saved repeats a step, so give a real payment service this idempotency key.
         const refund = { key: `${job.id}/${toolCallId}`, customer: job.command.username, ...input };
         await appendFile(REFUNDS_FILE, `${JSON.stringify(refund)}\n`);
         return { status: "refunded", ...input };

@@ -2,6 +2,7 @@
 
 import { useChat } from "@ai-sdk/react";
 import { AccordChatTransport } from "accord-client/ai";
+import { useEffect } from "react";
 import { createRoot } from "react-dom/client";
 import { element, enterRoom } from "../shared/room.js";
 
@@ -13,7 +14,12 @@ createRoot(element("chat")).render(<Chat history={await transport.loadMessages()
 
 /** @param {{history: AccordUIMessage[]}} props */
 function Chat({ history }) {
-  const { messages, sendMessage, status, error } = useChat({ transport, messages: history, resume: true });
+  const { messages, sendMessage, setMessages, status, error } = useChat({
+    transport,
+    messages: history,
+    resume: true,
+  });
+  useEffect(() => transport.subscribe(setMessages), [setMessages]);
   const isBusy = status === "submitted" || status === "streaming";
   return (
     <>
@@ -47,6 +53,8 @@ function Message({ message: { role, parts, metadata } }) {
         <blockquote key={id}>{data.text}</blockquote>
       ))}
       {metadata?.interrupted && <small>Stopped</small>}
+      {metadata?.truncated && <small>Cut off</small>}
+      {metadata?.failed && <small>Failed</small>}
     </article>
   );
 }

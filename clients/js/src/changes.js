@@ -131,7 +131,8 @@ function applyChange(old, change, username) {
       };
     }
     case "deleted": {
-      const { data, mentions, reactions, edited_at, streaming, interrupted, failed, truncated, ...kept } = old;
+      const { data, mentions, reactions, edited_at, streaming, interrupted, failed, truncated, ...kept } =
+        old;
       return { ...kept, message: "", deleted: true };
     }
     case "appended": {

@@ -6,6 +6,7 @@ import { after, before } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
+import { generator } from "./support/random.js";
 import { it, slow } from "./support/tiers.js";
 import { until } from "./support/until.js";
 
@@ -15,15 +16,6 @@ const KILLS = Number(process.env.KILLS ?? 3);
 const PHASE_WRITES = 25;
 /** Another user's deletion can win against any write. */
 const EXPECTED = "/problems/message-deleted";
-
-/** Returns a function that draws an integer below its argument. */
-function generator(seed) {
-  let state = seed;
-  return (bound) => {
-    state = (Math.imul(state, 1_664_525) + 1_013_904_223) >>> 0;
-    return Math.floor((state / 2 ** 32) * bound);
-  };
-}
 
 /** Writes at random, and remembers what it was promised. */
 class Writer {

@@ -6,7 +6,7 @@ import { json } from "node:stream/consumers";
 import { after, before, beforeEach, describe } from "node:test";
 import { AccordError } from "../accord.js";
 import { deleteAgent, getAgent, listAgents, putAgent } from "../agents.js";
-import { PermanentError, runJob, Worker } from "../worker.js";
+import { PermanentError, RetryLater, runJob, Worker } from "../worker.js";
 import { becomes, connect, joined } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
 import { it, slow } from "./support/tiers.js";
@@ -204,12 +204,17 @@ describe("a worker", () => {
   it("does not retry what cannot succeed", async (t) => {
     const handlers = {
       permanent: () => Promise.reject(new PermanentError("No such order")),
-      checkpoint: (job) => job.step("large", () => "x".repeat(300_000)).catch(() => "ignored"),
+      step: (job) => job.step("large", () => "x".repeat(300_000)).catch(() => "ignored"),
       json: (job) => job.step("bigint", () => 1n),
       result: () => ({ text: "mistyped" }),
       empty: () => {},
     };
-    const errors = { permanent: /No such/, checkpoint: /checkpoint/i, json: /BigInt/, result: /returns/ };
+    const errors = {
+      permanent: /^(?!.*No such).*handler failed/,
+      step: /step/,
+      json: /BigInt/,
+      result: /returns/,
+    };
     work(t, (job) => handlers[job.text](job));
     for (const name of Object.keys(handlers)) {
       const job = await reaches(await cluster.post(channel, `/bot ${name}`), "failed");
@@ -241,7 +246,7 @@ describe("a worker", () => {
     assert.deepEqual(await transcript(), ["/bot"]);
   });
 
-  it("runs a limited number of jobs, and stops after they have finished or failed", async (t) => {
+  it("runs a limited number of jobs, and stops after they have finished or are released", async (t) => {
     const finish = new Map();
     const first = work(t, (job) => new Promise((resolve) => finish.set(job.text, resolve)), {
       concurrency: 2,
@@ -257,7 +262,44 @@ describe("a worker", () => {
     finish.get("a")("first");
     assert.equal((await answerOf(commands[0])).message, "first");
     await Promise.all([first.stop({ graceMs: 0 }), first.done]);
-    assert.equal((await answerOf(commands[1])).message, "second 2");
+    assert.equal((await answerOf(commands[1])).message, "second 1");
+  });
+
+  it("releases a job that it claims while it stops", async (t) => {
+    const command = await cluster.post(channel, "/bot");
+    const { fetch } = globalThis;
+    const spy = t.mock.method(globalThis, "fetch", async (url, init) => {
+      const response = await fetch(url, init);
+      if (url.endsWith("/claim") && response.status === 200) first.stop({ graceMs: 600_000 });
+      return response;
+    });
+    const first = work(t, () => "first", { leaseMs: 3_600_000 });
+    await first.done;
+    spy.mock.restore();
+    work(t, (job) => `second ${job.attempt}`);
+    assert.equal((await answerOf(command)).message, "second 1");
+  });
+
+  slow("reports a handler that hangs after its job's end, and frees its slot", async (t) => {
+    const worker = work(t, (job) => job.text || job.ask("Sure?").catch(() => new Promise(() => {})), {
+      concurrency: 1,
+    });
+    const problems = [];
+    worker.on("warning", ({ problem }) => problems.push(problem));
+    await cluster.post(channel, "/bot");
+    await until("the end of the run", () => worker.ends[0]);
+    assert.equal((await answerOf(await cluster.post(channel, "/bot next"))).message, "next");
+    assert.ok(problems.includes("/problems/handler-hung"));
+  });
+
+  it("delays a retry, and shows the reason only to workers and managers", async (t) => {
+    work(t, () => Promise.reject(new RetryLater(600_000, { cause: new Error("sample secret") })));
+    const command = await cluster.post(channel, "/bot");
+    await until("a failure", async () => (await jobOf(command)).last_error);
+    const { last_error, last_error_detail, next_attempt_at } = await jobOf(command);
+    assert.doesNotMatch(last_error, /secret/);
+    assert.match(last_error_detail, /sample secret/);
+    assert.ok(next_attempt_at > command.timestamp + 500_000);
   });
 
   it("keeps its lease and its text when its node and the leader die", async (t) => {

@@ -62,16 +62,18 @@ export class Cluster {
   }
 
   /**
-   * Waits for work, through any outage. Returns nothing once `signal` is aborted.
+   * Waits for work, through any outage. Ends once `signal` is aborted.
    * @param {string} path
    * @param {object} fields
    * @param {object} options
    * @param {AbortSignal} options.signal
+   * @param {AbortSignal} [options.requestSignal] Ends the request in flight, instead of `signal`.
+   * @param {number} [options.waitMs]
    * @param {import("../src/rest.js").Expected} options.isExpected
    * @param {(error: AccordError, isFirst: boolean) => void} options.onRetry
    */
-  async poll(path, fields, { signal, isExpected, onRetry }) {
-    const options = { body: { wait_ms: POLL_WAIT_MS, ...fields }, waitMs: POLL_WAIT_MS, signal };
+  async poll(path, fields, { signal, requestSignal = signal, waitMs = POLL_WAIT_MS, isExpected, onRetry }) {
+    const options = { body: { wait_ms: waitMs, ...fields }, waitMs, signal: requestSignal };
     for (let failures = 0; !signal.aborted; failures++) {
       try {
         return await this.request(path, options, isExpected);

@@ -1,12 +1,13 @@
 // What a handler sees of a job.
 
 import { checkArgument, checkIntegers, checkText, parseData } from "../src/error.js";
+import { byteLength } from "./text.js";
 
 /** @import { Data, Message, StateRead, Transaction } from "../accord.js" */
 
 /**
  * @typedef {Pick<Message, "id" | "seq" | "timestamp" | "username" | "message">
- *   & Pick<Message, "reply_to" | "agent" | "data" | "thread"> & {shortened?: boolean}} JobMessage
+ *   & Pick<Message, "reply_to" | "agent" | "data" | "thread" | "failed"> & {shortened?: boolean}} JobMessage
  */
 
 /**
@@ -21,7 +22,11 @@ import { checkArgument, checkIntegers, checkText, parseData } from "../src/error
  * @property {JobMessage[]} [history]
  * @property {StateRead} [state]
  * @property {unknown} [checkpoint]
+ * @property {Record<string, unknown>} [steps]
  * @property {JobMessage} [input]
+ * @property {number} [command_revision] Present from feature level 12, which has steps and `release`.
+ * @property {number} [message_bytes_max]
+ * @property {number} [answer_bytes_max]
  */
 
 /**
@@ -37,24 +42,44 @@ import { checkArgument, checkIntegers, checkText, parseData } from "../src/error
 
 /**
  * @typedef {object} JobEnd
- * @property {"completed" | "waiting" | "failed" | "lost"} outcome `lost` includes a cancelled job.
+ * @property {"completed" | "waiting" | "released" | "failed" | "lost"} outcome `lost` includes a cancelled job.
  * @property {unknown} [error] Why the attempt failed, or the lease was lost.
  */
+
+/** @typedef {{message?: string, data?: Data, key?: string, forMs?: number, until?: number}} Wait */
 
 /**
  * @typedef {object} JobHost The run behind a job.
  * @property {AbortSignal} signal
  * @property {(source: Iterable<string> | AsyncIterable<string>) => Promise<void>} stream
  * @property {(name: string, action: () => unknown) => Promise<any>} step
- * @property {(request: {until?: number, message?: string, data?: Data}) => Promise<any>} wait
+ * @property {(wait: Wait) => Promise<any>} wait
  */
 
 /** The longest wait that a node accepts. */
 const WAIT_MS_MAX = 30 * 86_400_000;
+const RETRY_MS_MAX = 3_600_000;
+const KEY_BYTES_MAX = 256;
 
 /** Fails a job without a further attempt. */
 export class PermanentError extends Error {
   name = "PermanentError";
+}
+
+/** Fails an attempt, and sets the least delay before the next one. */
+export class RetryLater extends Error {
+  name = "RetryLater";
+
+  /**
+   * @param {number} afterMs At most an hour of it counts.
+   * @param {{cause?: unknown}} [options]
+   */
+  constructor(afterMs, options) {
+    checkArgument(Number.isFinite(afterMs), "afterMs must be a number.");
+    const reason = options?.cause instanceof Error ? ` ${options.cause.message}` : "";
+    super(`Retry after ${afterMs} ms.${reason}`, options);
+    this.afterMs = Math.min(Math.max(Math.ceil(afterMs), 0), RETRY_MS_MAX);
+  }
 }
 
 /** Made by a `Worker`, or by `runJob`. */
@@ -95,7 +120,8 @@ export class Job {
   }
 
   /**
-   * Runs an action and saves its result as JSON. Later runs of the handler get that result instead.
+   * Runs an action and saves its result as JSON. Later runs of the handler get that result instead, or a copy of
+   * the error if the handler has caught it.
    * @template T
    * @param {string} name
    * @param {() => T | Promise<T>} action
@@ -110,15 +136,19 @@ export class Job {
   /**
    * Posts a question, and ends this run. Once the asker replies, the handler runs again and gets the reply.
    * @param {string} question
-   * @param {{data?: Data, timeoutMs?: number}} [options] The default timeout is 30 days.
+   * @param {{key?: string, data?: Data, timeoutMs?: number}} [options] `key` identifies the question in later runs,
+   *   instead of its text and data. The default timeout is 30 days.
    * @returns {Promise<JobMessage | undefined>} `undefined` after the timeout.
    */
-  ask(question, { data, timeoutMs } = {}) {
+  ask(question, { key, data, timeoutMs } = {}) {
     checkText(question);
     checkArgument(question.trim(), "A question needs a text.");
     checkIntegers({ timeoutMs }, 0, WAIT_MS_MAX);
-    const until = timeoutMs === undefined || timeoutMs === WAIT_MS_MAX ? undefined : Date.now() + timeoutMs;
-    return this.#host.wait({ message: question, data: parseData(data), until });
+    if (key !== undefined) {
+      checkText(key);
+      checkArgument(key && byteLength(key) <= KEY_BYTES_MAX, `A key has 1 to ${KEY_BYTES_MAX} bytes.`);
+    }
+    return this.#host.wait({ message: question, data: parseData(data), key, forMs: timeoutMs });
   }
 
   /**
@@ -129,6 +159,6 @@ export class Job {
   sleep(time) {
     const ms = Math.ceil(time instanceof Date ? Math.max(Number(time) - Date.now(), 0) : time);
     checkIntegers({ ms }, 0, WAIT_MS_MAX);
-    return this.#host.wait({ until: Date.now() + ms });
+    return this.#host.wait(time instanceof Date ? { until: Math.max(Number(time), 0) } : { forMs: ms });
   }
 }

@@ -45,7 +45,7 @@ export class Lease {
 
   /**
    * Sends an action, and retries it for as long as the lease can last.
-   * @param {"heartbeat" | "append" | "wait" | "complete" | "fail"} action
+   * @param {"heartbeat" | "append" | "wait" | "release" | "complete" | "fail"} action
    * @param {object} body
    */
   act(action, body) {

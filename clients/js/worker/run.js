@@ -1,41 +1,39 @@
-// One run of a handler, under one lease. A run replays the handler from the top, with the results in the checkpoint.
+// One run of a handler, under one lease. A run replays the handler from the top, with the results in the journal.
 //
-// Invariants: a step returns only after its result is in the checkpoint. Each piece of text is in an attempt's answer
-// once: a run that continues an attempt sends nothing until it has passed the wait that it continues from, and a new
-// attempt sends the text of the steps that it skips.
+// Invariants: a step returns only after its result is saved. Each piece of text is in an attempt's answer once: a run
+// that continues a wait sends nothing until it has passed that wait, and any other run sends the text of the steps that
+// it skips.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { AccordError } from "../accord.js";
 import { checkArgument, checkText, copyJson, parseData, parseId } from "../src/error.js";
 import { parseTransaction } from "../src/fields.js";
 import { abortable, throwIfAborted } from "../src/retry.js";
-import { Appends, wellFormed } from "./appends.js";
-import { Job, PermanentError } from "./job.js";
+import { ANSWER_BYTES_MAX, Answer } from "./answer.js";
+import { pause } from "./cluster.js";
+import { restoreError, saveError } from "./errors.js";
+import { Job, PermanentError, RetryLater } from "./job.js";
+import { Journal } from "./journal.js";
 import { Lease } from "./lease.js";
+import { Questions } from "./questions.js";
+import { Scope } from "./scope.js";
+import { cutToBytes, wellFormed } from "./text.js";
+import { Turns } from "./turns.js";
 
-/** @import { Handler, HandlerResult, JobEnd, JobHost, JobRequest } from "./job.js" */
+/** @import { Handler, HandlerResult, JobEnd, JobHost, JobRequest, Wait } from "./job.js" */
+/** @import { Entry } from "./journal.js" */
 
-/** @typedef {{value?: unknown, text?: string}} Saved The result of a step or a wait, and the text that it streamed. */
-
-/**
- * @typedef {object} Checkpoint
- * @property {Record<string, Saved>} saved By key.
- * @property {{key: string, attempt: number}} [waiting] Only in the checkpoint of a `wait`.
- */
-
-/**
- * @typedef {object} Scope The handler, or a step that is running.
- * @property {string} key The keys of its steps and waits begin with this.
- * @property {Set<string>} used The keys that its steps and waits have taken.
- * @property {string} text
- * @property {Scope} [parent]
- * @property {() => void} [release] Lets a wait begin although this step has not ended.
- */
-
-const ERROR_LENGTH_MAX = 1_000;
+const ERROR_BYTES_MAX = 1_000;
 /** A further attempt would send the same, and be refused again. */
 const PERMANENT_STATUSES = [400, 413, 422];
 const RESULT_FIELDS = ["message", "data", "state", "usage"];
+/** How long new work waits for a concurrent branch to replay, and how often it checks. */
+const CATCH_UP_MS = 5_000;
+const CATCH_UP_POLL_MS = 10;
+
+const EDITED = "The command was edited after work on it had begun. Send it again.";
+const AMBIGUOUS = "Two open questions cannot be told apart. Give each its own key.";
+const DIVERGED = "The handler took another path after a step's saved failure. Test errors by name or code.";
 
 /** @type {AsyncLocalStorage<{run: Run, scope: Scope}>} Finds the step of a call, also among concurrent steps. */
 const current = new AsyncLocalStorage();
@@ -45,51 +43,65 @@ export class Run {
   handled = Promise.resolve();
   #controller = new AbortController();
   #lease;
-  #appends;
-  #attempt;
-  #saved;
-  /** Orders the checkpoints. A request that has timed out can still arrive after a later one. */
-  #revision = 0;
-  /** @type {Scope} */
-  #root = { key: "", used: new Set(), text: "" };
-  /** Whether the answer has the text of an earlier run. */
-  #isContinued;
-  /** @type {string | undefined} The key of the wait up to which the answer has the text. */
-  #mutedUntil;
-  #isWaitStarted = false;
+  #journal;
+  #answer;
+  #questions;
+  #turns = new Turns();
+  #root;
+  /** @type {Set<Scope>} The root, and the steps that have not ended. */
+  #scopes = new Set();
+  /** @type {"running" | "suspending" | "waiting" | "failing"} While it is suspending, steps can still start. */
+  #phase = "running";
   /** @type {JobEnd | undefined} Set if the lease has ended before the handler. */
   #end;
   #isPermanent = false;
+  /** @type {Promise<unknown> | undefined} Set if the worker has stopped the run. Resolves when the lease may end. */
+  #stopped;
   /** @type {Set<Promise<unknown>>} Running steps. Their results are saved before the lease ends. */
   #steps = new Set();
   /** @type {Set<Promise<unknown>>} Calls that have not returned, in case the handler does not await them. */
   #calls = new Set();
+  #attempt;
+  #isLevel12;
+  /** The node's time at which `performance.now()` was 0. */
+  #timeOrigin;
 
   /**
    * @param {import("./cluster.js").Cluster} cluster
    * @param {JobRequest} request
-   * @param {{secret: string, leaseMs: number}} grant
+   * @param {{secret: string, leaseMs: number, claimedAt?: number, allowEdits?: boolean}} terms
    */
-  constructor(cluster, request, grant) {
+  constructor(cluster, request, { claimedAt = Date.now(), allowEdits, ...grant }) {
     const [server, channel, job] = [request.server, request.channel, request.job].map(parseId);
-    const { saved, waiting } = /** @type {Partial<Checkpoint>} */ (request.checkpoint ?? {});
     this.#attempt = request.attempt;
-    this.#saved = new Map(Object.entries(saved ?? {}));
-    if (waiting) this.#saved.set(waiting.key, { value: request.input });
-    this.#isContinued = waiting?.attempt === request.attempt;
-    if (this.#isContinued) this.#mutedUntil = waiting?.key;
+    this.#isLevel12 = request.command_revision !== undefined;
+    this.#timeOrigin = claimedAt - performance.now();
     const path = `/api/servers/${server}/channels/${channel}/jobs/${job}`;
     this.#lease = new Lease(cluster, { path, ...grant }, (error) => {
       this.#end ??= { outcome: "lost", error };
-      this.abort(error);
+      this.#abort(error);
     });
-    this.#appends = new Appends(this.#lease, (error) => this.#refused(error));
+    this.#journal = new Journal(request, this.#lease);
+    this.#answer = new Answer(
+      request,
+      this.#lease,
+      this.#journal.waiting,
+      (error) => void this.#refuse(error),
+    );
+    this.#questions = new Questions(this.#journal);
+    this.#root = new Scope(this.#journal, "");
+    this.#scopes.add(this.#root);
     this.job = new Job(request, {
-      signal: this.#controller.signal,
+      signal: this.#signal,
       stream: (source) => this.#track(this.#stream(source)),
       step: (name, action) => this.#track(this.#step(name, action)),
       wait: (wait) => this.#track(this.#wait(wait)),
     });
+    if (this.#journal.isEdited && !allowEdits) this.#refuse(new PermanentError(EDITED));
+  }
+
+  get canRelease() {
+    return this.#isLevel12;
   }
 
   /**
@@ -98,31 +110,39 @@ export class Run {
    * @returns {Promise<JobEnd>}
    */
   async execute(handler) {
-    const { signal } = this.#controller;
-    const handling = (async () => handler(this.job))();
-    this.handled = handling.catch(() => {});
+    const signal = this.#signal;
     try {
+      throwIfAborted(signal);
+      const handling = (async () => handler(this.job))();
+      this.handled = handling.catch(() => {});
       const result = await abortable(handling, signal);
       await abortable(Promise.all(this.#calls), signal);
-      await abortable(this.#appends.flush(), signal);
-      await this.#complete(result).catch((error) => {
-        this.#refused(error);
-        throw error;
-      });
-      this.abort(new AccordError("The job is complete.", 0, "/problems/closed"));
+      this.#checkPath(this.#root);
+      await abortable(this.#answer.appends.flush(), signal);
+      await this.#require(() => this.#answer.complete(parseResult(result), this.#root.text));
+      this.#abort(new AccordError("The job is complete.", 0, "/problems/closed"));
       return { outcome: "completed" };
     } catch (error) {
-      return this.#fail(signal.aborted ? signal.reason : error);
+      if (!signal.aborted) return this.#handlerFailed(error);
+      await this.#stopped;
+      return this.#stopped && this.canRelease ? this.#release() : this.#fail(signal.reason, true);
     }
   }
 
+  /** Gives the job back unchanged, instead of `execute`. Never rejects. */
+  async decline() {
+    await this.#lease.act("release", {}).catch(() => this.#fail("The worker has stopped.", true));
+  }
+
   /**
-   * Interrupts the handler. The attempt fails, unless the lease has ended.
+   * Interrupts the handler, and gives the job back.
    * @param {unknown} reason
+   * @param {Promise<unknown>} ready The lease lasts until this resolves.
    */
-  abort(reason) {
-    this.#appends.discard();
-    this.#controller.abort(reason);
+  stop(reason, ready) {
+    if (this.#signal.aborted) return;
+    this.#stopped = ready;
+    this.#abort(reason);
   }
 
   /** @param {string} reason */
@@ -130,51 +150,66 @@ export class Run {
     this.#lease.abandon(reason);
   }
 
-  /** @param {HandlerResult} result */
-  async #complete(result) {
-    const fields = typeof result === "string" ? { message: result } : (result ?? {});
-    checkArgument(
-      typeof fields === "object" && Object.keys(fields).every((name) => RESULT_FIELDS.includes(name)),
-      `A handler returns a string, nothing, or an object with ${RESULT_FIELDS.join(", ")}.`,
-    );
-    // The handler took another path than before the wait, so the text of this run was not sent.
-    const unsent = (this.#mutedUntil && wellFormed(this.#root.text)) || undefined;
-    const { message = unsent, data, state, usage } = fields;
-    if (message !== undefined) checkText(message);
-    const body = { message, data: parseData(data), state: state && parseTransaction(state), usage };
-    await this.#lease.act("complete", body);
+  /** @returns {Promise<JobEnd>} */
+  async #release() {
+    try {
+      for (const scope of this.#scopes) scope.keepFailures();
+      await this.#journal.save("release");
+      return { outcome: "released" };
+    } catch {
+      return this.#fail(this.#signal.reason, true);
+    }
+  }
+
+  /** @param {unknown} error */
+  async #handlerFailed(error) {
+    this.#phase = "failing";
+    try {
+      this.#forgetCauses(this.#root, error);
+    } catch (divergence) {
+      return this.#fail(divergence, true);
+    }
+    await this.#stepsSaved().catch(() => {});
+    this.#abort(error);
+    await this.#journal.save().catch(() => {});
+    return this.#fail(error, false);
   }
 
   /**
    * @param {unknown} error
+   * @param {boolean} isPublic Whether the channel's readers may see its text. A handler's error can hold secrets.
    * @returns {Promise<JobEnd>}
    */
-  async #fail(error) {
-    await this.#stepsSaved().catch(() => {});
-    this.abort(error);
+  async #fail(error, isPublic) {
+    await this.#journal.idle;
     if (this.#end) return this.#end;
-    const text = String(error instanceof Error ? error.message : error) || "The handler failed.";
+    const detail = cutToBytes(
+      wellFormed(String(error instanceof Error ? error.message : error)),
+      ERROR_BYTES_MAX,
+    );
     const retry = !(this.#isPermanent || error instanceof PermanentError);
+    const retry_after_ms = retry && error instanceof RetryLater ? error.afterMs : undefined;
+    const body = { error: (isPublic && detail) || "The handler failed.", retry };
     // If this fails too, the lease expires.
     await this.#lease
-      .act("fail", { error: wellFormed(text.slice(0, ERROR_LENGTH_MAX)), retry })
+      .act("fail", this.#isLevel12 ? { ...body, detail, retry_after_ms } : body)
       .catch(() => this.abandon("The failure could not be reported."));
     return { outcome: "failed", error };
   }
 
   /** @type {JobHost["stream"]} */
   async #stream(source) {
-    const { signal } = this.#controller;
     const scope = this.#scope;
     const read = async () => {
       for await (const text of source) {
         checkArgument(typeof text === "string", "stream takes a string, or an iterable of strings.");
-        this.#write(scope, text, !this.#mutedUntil);
-        await this.#appends.ready();
+        this.#write(scope, text, !this.#answer.mutedUntil);
+        await this.#answer.appends.ready();
+        if (this.#root.text.length > ANSWER_BYTES_MAX) return;
       }
     };
-    throwIfAborted(signal);
-    await abortable(read(), signal);
+    throwIfAborted(this.#signal);
+    await abortable(read(), this.#signal);
   }
 
   /**
@@ -183,104 +218,209 @@ export class Run {
    * @param {boolean} isNew Whether the answer lacks it.
    */
   #write(scope, text, isNew) {
-    throwIfAborted(this.#controller.signal);
-    for (const each of lineage(scope)) each.text += text;
-    if (isNew && text) this.#appends.write(text);
+    throwIfAborted(this.#signal);
+    // One character beyond the limit is enough to cut the answer, in a replay too.
+    const kept = text.slice(0, ANSWER_BYTES_MAX + 1 - this.#root.text.length);
+    for (const each of scope.lineage) each.text += kept;
+    if (isNew && kept) this.#answer.appends.write(kept);
   }
 
   /** @type {JobHost["step"]} */
   async #step(name, action) {
+    throwIfAborted(this.#signal);
     const parent = this.#scope;
-    const key = takeKey(parent, ["step", name]);
-    const saved = this.#saved.get(key);
-    this.#write(parent, saved?.text ?? "", !this.#isContinued);
-    if (saved) return structuredClone(saved.value);
-    /** @type {Scope} */
-    const scope = { key, used: new Set(), text: "", parent };
+    const step = parent.takeStep(name);
+    const result = this.#journal.get(step.key);
+    // An older worker runs a failed step again, and its result then replaces the failures.
+    const hasFailed = this.#journal.get(step.tryKey) && (!result || step.failures < (result.failures ?? 0));
+    const key = hasFailed ? step.tryKey : step.key;
+    const saved = this.#journal.get(key);
+    this.#write(parent, this.#journal.textOf(key), !this.#journal.waiting);
+    const { entry, error } = saved
+      ? { entry: saved, error: saved.error && restoreError(saved.error) }
+      : await this.#runStep(parent, step, action);
+    await this.#takeTurn(entry.order);
+    if (!entry.error) return structuredClone(entry.value);
+    parent.addFailure(step, error, entry);
+    throw error;
+  }
+
+  /**
+   * @param {Scope} parent
+   * @param {ReturnType<Scope["takeStep"]>} step
+   * @param {() => unknown} action
+   * @returns {Promise<{entry: Entry, error?: unknown}>}
+   */
+  async #runStep(parent, { key, tryKey, failures }, action) {
+    // The lease would end before the result is saved.
+    if (this.#phase === "waiting" || (this.#phase === "failing" && parent === this.#root))
+      await this.#aborted();
+    const scope = new Scope(this.#journal, key, parent);
     const running = new Promise((resolve) => {
       scope.release = () => resolve(this.#steps.delete(running));
     });
     this.#steps.add(running);
+    this.#scopes.add(scope);
     try {
-      return await this.#save(scope, await current.run({ run: this, scope }, action));
+      if (parent.isBehind) await this.#catchUp(parent);
+      // After a crash within a fallback, the step that it replaces must not run again.
+      if (parent.keepFailures(tryKey)) parent.saving = this.#require(() => this.#journal.save());
+      if (parent.saving) await abortable(parent.saving, this.#signal);
+      const result = await current.run({ run: this, scope }, action);
+      return { entry: await this.#require(() => this.#save(scope, result, failures)) };
     } catch (error) {
-      // If the handler tries the step again, a replay must find that result at its first try.
-      parent.used.delete(key);
-      throw error;
+      if (this.#signal.aborted) throw error;
+      this.#forgetCauses(scope, error);
+      const entry = { order: this.#journal.nextOrder(), error: saveError(error), text: scope.text };
+      // Results of a lower order are still being saved, and must reach the handler first.
+      await this.#journal.idle;
+      return { entry, error };
     } finally {
-      scope.release?.();
+      this.#scopes.delete(scope);
+      scope.release();
     }
   }
 
   /**
    * @param {Scope} scope
    * @param {unknown} result
+   * @param {number} failures
    */
-  async #save({ key, text }, result) {
-    try {
-      // An action that was interrupted may return a partial result.
-      throwIfAborted(this.#controller.signal);
-      const value = result === undefined ? undefined : copyJson(result);
-      for (const inner of this.#saved.keys()) if (inner.startsWith(key)) this.#saved.delete(inner);
-      this.#saved.set(key, { value, text: wellFormed(text) || undefined });
-      const checkpoint = { saved: Object.fromEntries(this.#saved) };
-      await this.#lease.act("heartbeat", { checkpoint, revision: ++this.#revision });
-      return structuredClone(value);
-    } catch (error) {
-      this.#refused(error);
-      throw error;
+  async #save(scope, result, failures) {
+    // An action that was interrupted may return a partial result.
+    throwIfAborted(this.#signal);
+    this.#checkPath(scope);
+    const value = result === undefined ? undefined : copyJson(result);
+    const entry = this.#journal.set(scope.key, { value, text: scope.text, failures: failures || undefined });
+    this.#journal.deleteWithin(scope.key);
+    await this.#journal.save();
+    return entry;
+  }
+
+  /**
+   * Lets the steps run again whose failures have ended a scope.
+   * @param {Scope} scope
+   * @param {unknown} error
+   */
+  #forgetCauses(scope, error) {
+    for (const key of scope.fail(error)) {
+      this.#checkPath(scope);
+      this.#journal.delete(key);
     }
+  }
+
+  /** @param {Scope} scope */
+  async #catchUp(scope) {
+    await this.#takeTurn(Infinity);
+    for (let ms = 0; scope.isBehind && ms < CATCH_UP_MS; ms += CATCH_UP_POLL_MS)
+      await pause(CATCH_UP_POLL_MS, this.#signal);
+    this.#checkPath(scope);
+  }
+
+  /** @param {Scope} scope */
+  #checkPath(scope) {
+    if (scope.isBehind) throw this.#refuse(new PermanentError(DIVERGED));
   }
 
   /** @type {JobHost["wait"]} */
-  async #wait(request) {
-    const { signal } = this.#controller;
+  async #wait(wait) {
+    throwIfAborted(this.#signal);
     const scope = this.#scope;
-    // The text is part of the key, so that a reply is never taken for the answer to another question.
-    const key = takeKey(scope, request.message ? ["ask", request.message] : ["sleep"]);
-    // Calls that the handler makes together with this one come first, as they did before the wait.
-    await Promise.resolve();
-    throwIfAborted(signal);
-    const saved = this.#saved.get(key);
+    const question = wait.message ? this.#questions.open(scope, wait) : undefined;
+    if (wait.message && !question) throw this.#refuse(new PermanentError(AMBIGUOUS));
+    const key = question?.slot ?? scope.takeKey(["sleep"]);
+    const saved = this.#journal.get(key);
     if (saved) {
-      if (key === this.#mutedUntil) this.#mutedUntil = undefined;
-      return structuredClone(saved.value);
+      await this.#takeTurn(saved.order);
+      if (key === this.#answer.mutedUntil) this.#answer.mutedUntil = undefined;
+      if (!question || this.#questions.accept(question)) return structuredClone(saved.value);
     }
-    for (const each of lineage(scope)) each.release?.();
-    if (!this.#isWaitStarted) {
-      this.#isWaitStarted = true;
-      await this.#suspend(key, request).catch((error) => this.#refused(error));
+    for (const each of scope.lineage) each.release();
+    if (this.#phase === "running") {
+      this.#phase = "suspending";
+      await this.#require(() => this.#suspend(scope, key, wait, question));
     }
-    return abortable(new Promise(() => {}), signal);
+    return this.#aborted();
   }
 
   /**
+   * @param {Scope} scope
    * @param {string} key
-   * @param {object} request
+   * @param {Wait} wait
+   * @param {import("./questions.js").Question} [question]
    */
-  async #suspend(key, request) {
+  async #suspend(scope, key, wait, question) {
     await this.#stepsSaved();
-    await this.#appends.flush();
-    throwIfAborted(this.#controller.signal);
-    /** @type {Checkpoint} */
-    const checkpoint = { saved: Object.fromEntries(this.#saved), waiting: { key, attempt: this.#attempt } };
-    await this.#lease.act("wait", { ...request, checkpoint });
+    if (this.#phase === "failing") return;
+    this.#phase = "waiting";
+    await this.#answer.appends.flush();
+    throwIfAborted(this.#signal);
+    if (this.#phase !== "waiting") return;
+    for (const each of this.#scopes) each.keepFailures(each === scope ? (question?.key ?? key) : undefined);
+    if (question) this.#questions.bind(question);
+    await this.#journal.save("wait", this.#fieldsOf(wait), {
+      key,
+      attempt: this.#attempt,
+      ...this.#answer.state,
+    });
     this.#end = { outcome: "waiting" };
-    this.abort(new AccordError("The job waits. Its handler will run again.", 0, "/problems/job-waits"));
+    this.#abort(new AccordError("The job waits. Its handler will run again.", 0, "/problems/job-waits"));
   }
 
+  /** @param {Wait} wait */
+  #fieldsOf({ key, forMs, ...fields }) {
+    if (this.#isLevel12) return { ...fields, key, for_ms: forMs };
+    if (forMs === undefined) return fields;
+    return { ...fields, until: Math.ceil(this.#timeOrigin + performance.now() + forMs) };
+  }
+
+  /** Resolves when no step runs, and the handler has received all results. */
   async #stepsSaved() {
-    while (this.#steps.size > 0) await abortable(Promise.all(this.#steps), this.#controller.signal);
+    do {
+      await abortable(Promise.all(this.#steps), this.#signal);
+      await this.#takeTurn(Infinity);
+    } while (this.#steps.size > 0);
+  }
+
+  /** @param {number} order */
+  async #takeTurn(order) {
+    await this.#turns.take(order);
+    throwIfAborted(this.#signal);
   }
 
   /**
-   * Ends the run, because a handler that continued would leave a gap in the answer or the checkpoint.
+   * Ends the run if an action fails.
+   * @template T
+   * @param {() => Promise<T>} action
+   */
+  async #require(action) {
+    try {
+      return await action();
+    } catch (error) {
+      throw this.#refuse(error);
+    }
+  }
+
+  /**
+   * Ends the run, so that the handler cannot catch the error and continue. Returns the error.
    * @param {unknown} error
    */
-  #refused(error) {
-    if (this.#controller.signal.aborted) return;
+  #refuse(error) {
+    if (this.#signal.aborted) return error;
     this.#isPermanent = !(error instanceof AccordError) || PERMANENT_STATUSES.includes(error.status);
-    this.abort(error);
+    this.#abort(error);
+    return error;
+  }
+
+  /** @param {unknown} reason */
+  #abort(reason) {
+    this.#answer.appends.discard(reason);
+    this.#controller.abort(reason);
+  }
+
+  /** Rejects when the run ends. */
+  #aborted() {
+    return abortable(new Promise(() => {}), this.#signal);
   }
 
   /**
@@ -294,30 +434,24 @@ export class Run {
     return call;
   }
 
+  get #signal() {
+    return this.#controller.signal;
+  }
+
   get #scope() {
     const store = current.getStore();
     return store?.run === this ? store.scope : this.#root;
   }
 }
 
-/**
- * Returns the key of a call. Calls with the same name are numbered, as in a loop.
- * @param {Scope} scope
- * @param {string[]} name
- */
-function takeKey({ key: prefix, used }, name) {
-  for (let count = 0; ; count++) {
-    const key = prefix + JSON.stringify([...name, count]);
-    if (used.has(key)) continue;
-    used.add(key);
-    return key;
-  }
-}
-
-/**
- * @param {Scope | undefined} scope
- * @returns {Scope[]} The scope, and those around it.
- */
-function lineage(scope) {
-  return scope ? [scope, ...lineage(scope.parent)] : [];
+/** @param {HandlerResult} result */
+function parseResult(result) {
+  const fields = typeof result === "string" ? { message: result } : (result ?? {});
+  checkArgument(
+    typeof fields === "object" && Object.keys(fields).every((name) => RESULT_FIELDS.includes(name)),
+    `A handler returns a string, nothing, or an object with ${RESULT_FIELDS.join(", ")}.`,
+  );
+  const { message, data, state, usage } = fields;
+  if (message !== undefined) checkText(message);
+  return { message, data: parseData(data), state: state && parseTransaction(state), usage };
 }

@@ -1,0 +1,241 @@
+// Replays of handlers, against a job in memory. Level 11 is a node without steps and `release`.
+
+import assert from "node:assert/strict";
+import { describe } from "node:test";
+import { setImmediate as tick } from "node:timers/promises";
+import { RetryLater } from "../worker.js";
+import { FakeJob } from "./support/job.js";
+import { generator } from "./support/random.js";
+import { it } from "./support/tiers.js";
+
+const SEED = Number(process.env.SEED || 1);
+const CASES = Number(process.env.CASES || 80);
+
+class Declined extends Error {
+  code = "declined";
+}
+const decline = () => Promise.reject(new Declined("sample refusal"));
+
+async function ticks(count) {
+  for (let left = count; left > 0; left--) await tick();
+}
+
+/** Returns a list of calls, some of which hold further lists. */
+function randomProgram(random, path = "") {
+  const kinds = ["step", "flaky", "caught", "ask", "sleep", "nested", "parallel", "parallel"];
+  return Array.from({ length: 1 + random(3) }, (_, index) => {
+    const [id, kind] = [path + index, kinds[random(path.length < 4 ? kinds.length : 5)]];
+    const branches = [...({ nested: "a", parallel: "abc" }[kind] ?? "")];
+    return { id, kind, branches: branches.map((name) => randomProgram(random, id + name)) };
+  });
+}
+
+async function checkRandomJob(seed) {
+  const random = generator(seed);
+  const program = randomProgram(random);
+  const node = new FakeJob({ level: 11 + random(2) });
+  // A failed assertion within a handler would only fail an attempt.
+  const faults = [];
+  const [tried, fallbacks, results] = [new Set(), new Set(), new Map()];
+  let interruptions = random(6);
+  node.onAction = () => {
+    if (random(50) === 0) node.level = 12;
+    if (random(10) > 0 || interruptions-- <= 0) return;
+    if (random(2)) node.expire();
+    else node.run.stop(new Error("sample stop"), Promise.resolve());
+  };
+
+  async function step(job, id, action) {
+    const result = await job.step(id, async () => {
+      if (JSON.stringify(node.log).includes(`"${id} gave`)) faults.push(`saved step ${id} ran again`);
+      if (fallbacks.has(id)) faults.push(`${id} ran after its fallback`);
+      await action?.();
+      await ticks(random(8));
+      return `${id} gave ${random(1e9)}`;
+    });
+    if (result !== (results.get(id) ?? result)) faults.push(`${id} has two results`);
+    results.set(id, result);
+  }
+  async function failOnce(id) {
+    await ticks(random(8));
+    if (!tried.has(id) && tried.add(id)) await decline();
+  }
+  const calls = {
+    step: (job, { id }) => step(job, id, () => job.stream(`${id} `)),
+    flaky: (job, { id }) => step(job, id, () => failOnce(id)),
+    caught: (job, { id }) =>
+      calls.flaky(job, { id }).catch((error) => {
+        if (!(error instanceof Declined)) throw error;
+        return step(job, `instead of ${id}`, () => fallbacks.add(id));
+      }),
+    async ask(job, { id }) {
+      await ticks(random(4));
+      const { message } = await job.ask("Approve?", { data: { id }, key: id.endsWith("0") ? id : undefined });
+      if (message !== `re ${id}`) faults.push(`${id} got ${message}`);
+    },
+    sleep: (job) => job.sleep(1),
+    nested: (job, { id, branches }) => step(job, id, () => run(job, branches[0])),
+    parallel: (job, { branches }) => Promise.all(branches.map((branch) => run(job, branch))),
+  };
+  async function run(job, list) {
+    for (const call of list) await calls[call.kind](job, call);
+  }
+
+  await node.finish((job) => run(job, program));
+  const flatten = (list) => list.flatMap((call) => [call, ...call.branches.flatMap(flatten)]);
+  const idsOf = (kind) => flatten(program).flatMap((call) => (call.kind === kind ? call.id : []));
+  assert.deepEqual(faults, []);
+  assert.equal(node.state, "done", node.log.at(-1).error);
+  assert.deepEqual(node.questions.map(({ data }) => data.id).sort(), idsOf("ask"));
+  assert.deepEqual(node.text.split(" ").slice(0, -1).sort(), idsOf("step"));
+}
+
+it("ends random jobs, with each question, saved step and text once", async (t) => {
+  // Without timers, the seed decides the order of all events.
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  for (let seed = SEED; seed < SEED + CASES; seed++)
+    await checkRandomJob(Math.imul(seed, 0x9e3779b1)).catch((cause) => {
+      throw new Error(`Replay with SEED=${seed} CASES=1 node --test test/replay.test.js`, { cause });
+    });
+});
+
+describe("a question", () => {
+  it("keeps its reply if a deploy adds one before it, or changes the text beside its key", async () => {
+    const node = new FakeJob();
+    const handler = (isNew) => async (job) => {
+      const added = isNew && (await job.ask("Pay?", { key: "added" }));
+      await job.stream("Replies: ");
+      const { message } = await job.ask(isNew ? "Pay now?" : "Pay?", { key: "pay" });
+      await job.stream(`${added.message}, ${message}`);
+    };
+    await node.runOnce(handler(false));
+    await node.finish(handler(true));
+    assert.deepEqual([node.text, node.questions.length], ["Replies: re added, re pay", 2]);
+  });
+
+  it("can be long and repeated, and the order of its data has no effect", async () => {
+    const node = new FakeJob();
+    node.reply = () => String(node.questions.length);
+    await node.finish(async (job) => {
+      const data = node.questions.length % 2 ? { a: 1, b: 2 } : { b: 2, a: 1 };
+      const ask = async () => (await job.ask("?".repeat(2_000), { data })).message;
+      return (await ask()) + (await ask());
+    });
+    assert.equal(node.text, "01");
+  });
+
+  it("fails the job if an equal one is open", async () => {
+    const node = await new FakeJob().finish((job) =>
+      Promise.allSettled([1, 9].map((n) => job.step(`${n}`, () => ticks(n)).then(() => job.ask("Sure?")))),
+    );
+    assert.deepEqual([node.state, node.questions], ["failed", []]);
+    assert.match(node.log.at(-1).error, /own key/);
+  });
+
+  it("takes the reply in an older worker's checkpoint, unless that may be another's", async () => {
+    const checkpoint = {
+      saved: { '["step","a",0]': { value: 7 } },
+      waiting: { key: '["ask","Sure?",0]', attempt: 1 },
+    };
+    for (const [ids, text] of Object.entries({ x: "7 yes", xy: "7 re x,re y" })) {
+      const node = new FakeJob({ checkpoint, state: "waiting", attempt: 1, input: { message: "yes" } });
+      await node.finish(async (job) => {
+        const ask = async (id) => (await job.ask("Sure?", { data: { id } })).message;
+        return `${await job.step("a", () => 8)} ${await Promise.all([...ids].map(ask))}`;
+      });
+      assert.equal(node.text, text);
+    }
+  });
+});
+
+describe("a replay", () => {
+  it("has the same winner of a race", async () => {
+    const node = await new FakeJob().finish(async (job) => {
+      const winner = await Promise.race([9, 1].map((n) => job.step(`${n}`, () => ticks(n).then(() => n))));
+      await job.sleep(1);
+      return `${winner}`;
+    });
+    assert.equal(node.text, "1");
+  });
+
+  it("runs a step again whose error was caught and then thrown", async () => {
+    const node = await new FakeJob().finish((job) =>
+      job
+        .step("pay", () => (job.attempt === 1 ? decline() : "paid"))
+        .catch(async (cause) => {
+          await job.sleep(1);
+          throw new RetryLater(1e9, { cause });
+        }),
+    );
+    assert.deepEqual([node.text, node.attempt], ["paid", 2]);
+    assert.equal(node.log.find(({ action }) => action === "fail").retry_after_ms, 3_600_000);
+  });
+
+  it("stops if an error of an unknown class leads to another path", async () => {
+    const tests = {
+      done: (error) => error.code === "declined",
+      failed: (error) => error instanceof Declined,
+    };
+    for (const [state, isDeclined] of Object.entries(tests)) {
+      const node = new FakeJob();
+      const handler = (job) =>
+        job.step("pay", decline).catch((error) => (isDeclined(error) ? job.sleep(1) : Promise.reject(error)));
+      await node.runOnce(handler);
+      node.steps = JSON.parse(JSON.stringify(node.steps).replace("Declined", "OfAnotherProcess"));
+      await node.finish(handler);
+      assert.deepEqual([node.state, node.attempt], [state, 1]);
+    }
+  });
+});
+
+it("uploads each step once, also with a long text", async () => {
+  const text = "🙂".repeat(200_000);
+  const node = await new FakeJob().finish(async (job) => {
+    for (const letter of "abc") await job.step(letter, () => letter.repeat(200_000));
+    await job.step("text", () => job.stream(text));
+    if (job.attempt === 1) throw new Error("sample failure");
+  });
+  assert.ok(node.text === text);
+  const uploads = node.log.filter(({ action }) => action !== "append");
+  assert.ok(Buffer.byteLength(JSON.stringify(uploads)) < 1_410_000);
+});
+
+for (const level of [11, 12])
+  describe(`at feature level ${level}`, () => {
+    it("an edit ends a job that has a result, unless edits are allowed", async () => {
+      const edited = async (handler, options) => {
+        const node = new FakeJob({ level });
+        await node.runOnce(handler);
+        node.edit("5000");
+        return (await node.finish((job) => job.text, options)).log.at(-1);
+      };
+      const ask = (job) => job.ask("Sure?");
+      assert.match((await edited(ask)).error, /edited/);
+      assert.equal((await edited(ask, { allowEdits: true })).message, "5000");
+      assert.equal((await edited(decline)).message, "5000");
+    });
+
+    it("a sleep does not depend on the worker's clock", async () => {
+      const node = new FakeJob({ level });
+      await node.runOnce((job) => job.sleep(60_000), { claimedAt: 0 });
+      const { until, for_ms = until } = node.log.at(-1);
+      assert.ok(for_ms >= 60_000 && for_ms < 86_400_000);
+    });
+
+    it("a large answer is whole, or cut and marked", async () => {
+      const [long, huge] = [10_000, 400_000].map((count) => "€".repeat(count));
+      for (const [reply, handler, lengthMin, isCut] of [
+        ["stream", () => long, long.length, false],
+        ["stream", (job) => job.stream(long).then(() => long), long.length, false],
+        ["stream", (job) => job.stream("Thinking").then(() => long), 5_400, true],
+        ["stream", () => huge, 349_500, true],
+        ["message", () => ({ message: long, data: { a: 1 } }), 5_400, true],
+        ["message", (job) => job.stream(long).then(() => job.sleep(1)), 5_400, true],
+      ]) {
+        const { text, log, state } = await new FakeJob({ level, reply }).finish(handler);
+        assert.ok(state === "done" && text.length >= lengthMin, `${handler}`);
+        assert.equal(text.replaceAll("€", ""), isCut && level === 11 ? "… (cut off)" : "");
+        assert.equal(log.at(-1).truncated ?? false, isCut && level === 12);
+      }
+    });
+  });
