@@ -12,6 +12,9 @@ import { peopleField } from "./people-field.js";
  * @property {boolean} [state]
  * @property {string[]} [callers]
  * @property {number} [calls_per_user_per_day]
+ * @property {number} [attempts_max]
+ * @property {number} [backoff_max_ms]
+ * @property {boolean} [serial]
  */
 /** @typedef {Partial<Agent> & Details} Definition */
 
@@ -83,7 +86,8 @@ export function openAgentForm(session, path, agents, current, onSaved) {
         </label>
         <div ?hidden=${kind !== "worker"}>${checkbox("state", "on", "Gets the channel's state", initial.state)}</div>
       </div>
-    </details>`;
+    </details>
+    ${jobFields(initial)}`;
   const form = { title: current ? `Edit ${current.name}` : "Add an agent", verb: current ? "Save" : "Add", body };
   const dialog = formDialog(form, async (fields, signal) => {
     const name = current?.name ?? String(fields.get("name"));
@@ -107,6 +111,24 @@ function modelFields({ provider, system_prompt = "" }, providers) {
     <label>System prompt
       <textarea name="system_prompt" rows="4" dir="auto" placeholder="The provider's" .defaultValue=${system_prompt}></textarea>
     </label>`;
+}
+
+/** @param {Definition} initial */
+function jobFields({ attempts_max, backoff_max_ms, serial }) {
+  return html`
+    <details ?open=${Boolean(attempts_max || backoff_max_ms || serial)}>
+      <summary>Retries and order</summary>
+      <div class="stack">
+        <label>Attempts per job
+          <input name="attempts" type="number" min="1" placeholder="Default" value=${attempts_max ?? ""}>
+        </label>
+        <label>Longest delay between attempts, in seconds
+          <input name="backoff" type="number" min="0.01" max="3600" step="any" placeholder="Default"
+            value=${backoff_max_ms ? backoff_max_ms / 1_000 : ""}>
+        </label>
+        ${checkbox("serial", "on", "One job at a time in each channel", serial)}
+      </div>
+    </details>`;
 }
 
 /**
@@ -135,6 +157,7 @@ function toDefinition(fields, callers) {
   /** @param {string} name */
   const text = (name) => String(fields.get(name)).trim() || undefined;
   const [kind, limit, triggers] = [text("kind"), text("limit"), fields.getAll("triggers")];
+  const [attempts, backoff] = [text("attempts"), text("backoff")];
   if (triggers.length === 0) throw new Error("Choose at least one trigger.");
   return {
     kind,
@@ -143,6 +166,9 @@ function toDefinition(fields, callers) {
     triggers,
     callers,
     calls_per_user_per_day: limit && Number(limit),
+    attempts_max: attempts && Number(attempts),
+    backoff_max_ms: backoff && Math.round(Number(backoff) * 1_000),
+    serial: fields.has("serial") || undefined,
     ...(kind === "model"
       ? { provider: text("provider"), system_prompt: text("system_prompt") }
       : { state: fields.has("state") }),

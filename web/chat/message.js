@@ -131,7 +131,7 @@ export function quote({ session }, quoted) {
  * @param {Message} message
  * @param {import("./jobs.js").Job | undefined} job The job of a command, a question or a streamed reply.
  */
-function stateView(room, { id, seq, streaming, interrupted, deleted }, job) {
+function stateView(room, { id, seq, streaming, interrupted, failed, truncated, deleted }, job) {
   if (job && isParked(job) && seq === (job.question?.seq ?? job.reply_seq ?? job.seq)) {
     return jobState(room, { id: job.id, status: "", command: job });
   }
@@ -142,6 +142,8 @@ function stateView(room, { id, seq, streaming, interrupted, deleted }, job) {
     const stop = html`<button class="small" @click=${() => room.session.attempt(() => room.stop(seq))}>Stop</button>`;
     return html`<span class="row"><span class="state info">${status}</span>${room.mayWrite ? stop : nothing}</span>`;
   }
+  if (failed) return html`<span class="state bad" title="The agent gave no answer">${icon("alert")}Failed</span>`;
+  if (truncated) return html`<span class="state warn" title="The answer is incomplete">${icon("alert")}Cut off</span>`;
   if (interrupted) {
     return html`<span class="state warn" title="It was stopped, or its author stopped writing">${icon("alert")}Interrupted</span>`;
   }

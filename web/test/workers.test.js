@@ -94,6 +94,24 @@ test("a streamed reply is one message through a new attempt, a reload and Stop, 
   });
 });
 
+test("a failure notice and a cut answer are marked", async () => {
+  const channel = await channelWithAgent();
+  await visit(channel, "ada", async (page) => {
+    for (const [seq, action, fields, mark] of [
+      [2, "fail", { error: "sample failure", retry: false }, "Failed"],
+      [4, "complete", { truncated: true }, "Cut off"],
+    ]) {
+      await write(page, "/research tides");
+      const job = await claim(channel);
+      await job.act("append", { index: 0, text: "The moon" });
+      await hasText(message(page, seq), "The moon");
+      await job.act(action, fields);
+      await see(message(page, seq).locator(".state"), mark);
+    }
+    await inspect(page, "answer-marks");
+  });
+});
+
 test("a question waits for its asker without polling, and a reply to the answer starts a job", async () => {
   const channel = await channelWithAgent();
   await cluster.post(channel, "/research refund order 7", "ada");
@@ -207,12 +225,17 @@ test("a manager adds, edits and deletes an agent, and allows a worker", async ()
     await edit.getByLabel("Only some users").check();
     await edit.getByLabel("Allowed callers").fill("ada, bea");
     await edit.getByLabel("Calls per user and day").fill("5");
+    await edit.getByText("Retries and order").click();
+    await edit.getByLabel("Attempts per job").fill("30");
+    await edit.getByLabel("Longest delay").fill("1.5");
+    await edit.getByLabel("One job at a time").check();
     await inspect(page, "agent-form");
     await click(edit, "Save");
     await edit.waitFor({ state: "detached" });
     const changes = { provider: "llm", system_prompt: "Be brief.", callers: ["ada", "bea"], calls_per_user_per_day: 5 };
     const edited = await cluster.request(agentPath(channel));
     assert.deepEqual(edited, { ...edited, ...changes, kind: "model", triggers: ["command", "reply"] });
+    assert.deepEqual([edited.attempts_max, edited.backoff_max_ms, edited.serial], [30, 1_500, true]);
     await click(list, "Edit research");
     await click(edit, "Save");
     await edit.waitFor({ state: "detached" });
