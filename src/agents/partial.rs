@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The text never exceeds the message size limit.
-//! - Concatenating the deltas yields the text.
+//! - Concatenating the deltas yields the text, unless sent text was retracted. No delta follows such a retraction.
 //! - A delta's text is at most [`DELTA_BYTES_MAX`] bytes as JSON, so that it fits in one event.
 
 use std::sync::Mutex;
@@ -30,9 +30,10 @@ pub struct Partial {
 #[derive(Debug, Default)]
 struct Output {
     text: String,
-    /// The number of bytes already sent as deltas. `taken_units` is the same length in UTF-16 code units.
+    /// The number of bytes already sent to readers. `taken_units` is the deltas' length in UTF-16 code units.
     taken: usize,
     taken_units: u64,
+    is_sent_text_retracted: bool,
     /// The suffix to append if the text was truncated.
     mark: Option<&'static str>,
     usage: Option<Usage>,
@@ -74,6 +75,23 @@ impl Partial {
         self.more.notify_one();
     }
 
+    /// Returns the length of the text.
+    pub fn bytes(&self) -> usize {
+        self.output().text.len()
+    }
+
+    /// Removes the text that was pushed since [`Partial::bytes`] returned `bytes`.
+    pub fn retract_to(&self, bytes: usize) {
+        let mut output = self.output();
+        output.text.truncate(bytes);
+        output.is_sent_text_retracted |= bytes < output.taken;
+    }
+
+    /// Returns true if the final reply must replace the text that readers have.
+    pub fn is_sent_text_retracted(&self) -> bool {
+        self.output().is_sent_text_retracted
+    }
+
     /// Returns true if further output would be discarded.
     pub fn is_full(&self) -> bool {
         self.output().mark.is_some()
@@ -97,7 +115,7 @@ impl Partial {
     /// Takes the next unsent chunk, if any.
     pub fn take(&self) -> Option<Piece> {
         let mut output = self.output();
-        let rest = &output.text[output.taken..];
+        let rest = output.unsent();
         let mut bytes = 0;
         let fits = |(_, character): &(usize, char)| {
             bytes += json_bytes(*character);
@@ -117,9 +135,12 @@ impl Partial {
         Some(piece)
     }
 
-    /// Returns the text after its first `bytes`.
-    pub fn text_from(&self, bytes: usize) -> String {
-        self.output().text[bytes..].to_owned()
+    /// Takes all unsent text, for a reply that has appends instead of deltas.
+    pub fn take_all(&self) -> String {
+        let mut output = self.output();
+        let text = output.unsent().to_owned();
+        output.taken += text.len();
+        text
     }
 
     pub fn set_usage(&self, usage: Usage) {
@@ -146,6 +167,15 @@ impl Partial {
     fn output(&self) -> MutexGuard<'_, Output> {
         // Ignore poisoning: no lock holder panics.
         self.text.lock().unwrap_or_else(|error| error.into_inner())
+    }
+}
+
+impl Output {
+    fn unsent(&self) -> &str {
+        match self.is_sent_text_retracted {
+            true => "",
+            false => &self.text[self.taken..],
+        }
     }
 }
 
@@ -212,6 +242,21 @@ mod tests {
             partial.cut_off();
             assert_eq!(partial.into_text(), text);
         }
+    }
+
+    #[test]
+    fn only_a_retraction_of_sent_text_ends_the_deltas() {
+        let partial = Partial::new(100);
+        partial.push("a");
+        assert_eq!(partial.take_all(), "a");
+        partial.push("unsent");
+        partial.retract_to(1);
+        partial.push("b");
+        assert_eq!(partial.take_all(), "b");
+        partial.retract_to(1);
+        partial.push("🦀");
+        assert_eq!((partial.take(), partial.take_all()), (None, String::new()));
+        assert_eq!(partial.into_text(), "a🦀");
     }
 
     proptest! {

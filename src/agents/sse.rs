@@ -63,6 +63,10 @@ impl Parser {
             }
             self.data.extend_from_slice(value);
             self.has_data = true;
+        } else if let Some(value) = field(line, b"error") {
+            // Older versions of llama.cpp send this field and then `[DONE]`. Newer ones send this event.
+            let error = String::from_utf8_lossy(value);
+            events.push(format!("{{\"error\":{error}}}"));
         }
         self.line.clear();
         Ok(())

@@ -7,6 +7,7 @@ use accord_raft::machine::channel::Usage;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::finish::FinishReason;
 use super::text::Text;
 use crate::agents::refusal::Refusal;
 use crate::agents::retry::Failure;
@@ -21,19 +22,10 @@ pub struct Chunk {
     pub usage: Option<Usage>,
 }
 
-/// The reason why the model stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FinishReason {
-    /// The model completed its reply.
-    Stop,
-    /// The model reached its token limit.
-    Length,
-    /// A content filter stopped the reply.
-    ContentFilter,
-}
-
 #[derive(Debug, Deserialize)]
 struct Completion {
+    /// Is `error` if the fields of an error are at the top level.
+    object: Option<Value>,
     choices: Option<Vec<Choice>>,
     error: Option<Value>,
     usage: Option<Value>,
@@ -46,6 +38,8 @@ struct Choice {
     message: Option<Content>,
     delta: Option<Content>,
     finish_reason: Option<String>,
+    /// A gateway may report its provider's error here.
+    error: Option<Value>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -60,14 +54,8 @@ struct Content {
 pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
     let response: Completion = serde_json::from_slice(json)
         .map_err(|_| garbage("the model's response is not a chat completion"))?;
-    if response.error.is_some() {
-        // Once a stream has started, this is the only way for a server to report an error.
-        let refusal = Refusal::read("application/json", json);
-        return Err(Failure {
-            is_transient: !refusal.is_out_of_credit,
-            reason: refusal.reason,
-            ..garbage("the model returned an error")
-        });
+    if response.error.is_some() || response.object.is_some_and(|it| it == "error") {
+        return Err(reported_error(json));
     }
     let usage = response.usage.as_ref().and_then(usage);
     let mut choices = response.choices.into_iter().flatten();
@@ -77,6 +65,9 @@ pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
             ..Chunk::default()
         });
     };
+    if let Some(error) = choice.error {
+        return Err(reported_error(error.to_string().as_bytes()));
+    }
     let choice_content = choice.delta.or(choice.message);
     let text = choice_content.and_then(|choice_content| {
         choice_content
@@ -86,7 +77,7 @@ pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
     });
     Ok(Chunk {
         text: text.unwrap_or_default(),
-        end: choice.finish_reason.as_deref().and_then(end),
+        end: FinishReason::parse(&choice.finish_reason.unwrap_or_default())?,
         usage,
     })
 }
@@ -98,12 +89,13 @@ fn usage(fields: &Value) -> Option<Usage> {
     })
 }
 
-fn end(reason: &str) -> Option<FinishReason> {
-    match reason {
-        "" => None,
-        "length" | "model_length" | "max_tokens" => Some(FinishReason::Length),
-        "content_filter" => Some(FinishReason::ContentFilter),
-        _ => Some(FinishReason::Stop),
+/// Reads an error in a response whose status is a success.
+fn reported_error(json: &[u8]) -> Failure {
+    let refusal = Refusal::read("application/json", json);
+    Failure {
+        is_transient: !refusal.is_out_of_credit,
+        reason: refusal.reason,
+        ..garbage("the model returned an error")
     }
 }
 

@@ -3,6 +3,7 @@
 
 mod completion;
 mod dialect;
+pub(super) mod finish;
 mod format;
 mod overflow;
 mod stream;
@@ -28,8 +29,8 @@ use super::retry::FailureKind;
 use super::runner::idempotency_header;
 use crate::config::agents::OpenAiConfig;
 use crate::config::secret::Secret;
-use completion::FinishReason;
 use dialect::Dialect;
+use finish::FinishReason;
 use stream::StreamReader;
 
 /// The maximum size of a response that is not streamed.

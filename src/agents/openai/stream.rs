@@ -4,8 +4,8 @@
 //! empty one in every chunk, and some proxies a real one.
 
 use super::completion::Chunk;
-use super::completion::FinishReason;
 use super::completion::parse_chunk;
+use super::finish::FinishReason;
 use super::text::SurrogateJoiner;
 use crate::agents::partial::Partial;
 use crate::agents::retry::Failure;
@@ -55,7 +55,8 @@ impl StreamReader {
     pub fn add(&mut self, piece: &Chunk, partial: &Partial) {
         self.has_text_after_finish |= self.end.is_some() && !piece.text.is_empty();
         partial.push(&self.joiner.next(&piece.text));
-        self.end = piece.end.or(self.end);
+        // A proxy may add its own `stop` after the model's reason.
+        self.end = piece.end.max(self.end);
         if let Some(usage) = piece.usage {
             partial.set_usage(usage);
         }
@@ -66,23 +67,11 @@ impl StreamReader {
     pub fn finish(&self, ended_cleanly: bool, partial: &Partial) -> Result<(), Failure> {
         let is_complete = partial.is_full()
             || self.end.is_some() && (ended_cleanly || !self.has_text_after_finish);
-        let nothing = match self.end {
-            _ if !is_complete => {
-                let detail = "the response was incomplete";
-                return Err(Failure::new(FailureKind::Cut, detail));
-            }
-            None | Some(FinishReason::Stop) => return Ok(()),
-            Some(FinishReason::Length) => {
-                "the model reached its token limit before it produced any text"
-            }
-            Some(FinishReason::ContentFilter) => "a content filter blocked the model's reply",
-        };
-        if partial.is_blank() {
-            // A retry would reason for just as long and cost just as much.
-            return Err(Failure::permanent(FailureKind::Garbage, nothing));
+        if !is_complete {
+            let detail = "the response was incomplete";
+            return Err(Failure::new(FailureKind::Cut, detail));
         }
-        partial.cut_off();
-        Ok(())
+        self.end.map_or(Ok(()), |reason| reason.apply(partial))
     }
 }
 
@@ -122,6 +111,44 @@ mod tests {
         assert_eq!(read(&last, "", false), whole("one"));
         let open = [("one", "null")];
         assert_eq!(read(&open, "", true).unwrap_err().kind, FailureKind::Cut);
+    }
+
+    #[test]
+    fn a_later_stop_hides_no_early_end() {
+        let ended = |reason: &str| {
+            let reason = format!("{reason:?}");
+            let pieces = [("Do not", reason.as_str()), ("", "\"stop\"")];
+            read(&pieces, "data: [DONE]\n\n", true)
+        };
+        for reason in ["STOP", "eos_token", "tool_calls"] {
+            assert_eq!(ended(reason).unwrap(), "Do not", "{reason}");
+        }
+        for reason in [
+            "model_length",
+            "repetition",
+            "SAFETY",
+            "content_filter: RECITATION",
+        ] {
+            assert_eq!(ended(reason).unwrap(), "Do not … (cut off)", "{reason}");
+        }
+        for reason in ["error", "abort", "insufficient_system_resource"] {
+            assert!(ended(reason).unwrap_err().is_transient, "{reason}");
+        }
+    }
+
+    #[test]
+    fn an_error_in_any_form_fails_the_attempt() {
+        for event in [
+            r#"data: {"error":{"message":"busy"}}"#,
+            r#"data: {"object":"error","message":"busy"}"#,
+            r#"data: {"choices":[{"delta":{},"error":{"message":"busy"}}]}"#,
+            r#"error: {"code":500,"message":"busy"}"#,
+        ] {
+            let last = format!("{event}\n\ndata: [DONE]\n\n");
+            let failure = read(&[("Do not", "null")], &last, true).unwrap_err();
+            assert_eq!(failure.reason.as_deref(), Some("busy"), "{event}");
+            assert!(failure.is_transient);
+        }
     }
 
     #[test]

@@ -1,9 +1,14 @@
-//! Reads the text of a webhook's reply while it arrives. No I/O.
+//! Reads the text of a webhook's reply while it arrives. Only [`read`] does I/O.
 //!
 //! Invariant: the result does not depend on how the body is split into chunks.
 
-use serde::Deserialize;
+use std::time::Duration;
 
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use crate::agents::http::StreamingResponse;
+use crate::agents::openai::finish::FinishReason;
 use crate::agents::partial::Partial;
 use crate::agents::retry::Failure;
 use crate::agents::retry::FailureKind;
@@ -11,6 +16,9 @@ use crate::agents::sse::Parser;
 
 /// The maximum size of a stream, including the events that are skipped.
 const STREAM_BYTES_MAX: usize = 16 << 20;
+/// How long a response may stay open after `finish`. A route that merges streams sends a `finish` for each, and may
+/// still fail. The AI SDK ends the wait with `[DONE]`, but other services need not.
+const AFTER_FINISH_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -20,8 +28,38 @@ pub enum Format {
     Events,
 }
 
+/// Reads a response's text into `partial`.
+pub(super) async fn read(
+    format: Format,
+    response: &mut StreamingResponse,
+    partial: &Partial,
+) -> Result<(), Failure> {
+    let mut reader = Reader::new(format);
+    let mut deadline = None;
+    loop {
+        let next = response.chunk();
+        let chunk = match deadline {
+            None => next.await?,
+            Some(deadline) => match tokio::time::timeout_at(deadline, next).await {
+                Ok(Ok(chunk)) => chunk,
+                Ok(Err(_)) | Err(_) => None,
+            },
+        };
+        let Some(chunk) = chunk else { break };
+        if reader.take(&chunk, partial)? {
+            break;
+        }
+        if !partial.is_blank() {
+            response.mark_started();
+        }
+        deadline = (reader.stage == Stage::Finished)
+            .then(|| deadline.unwrap_or_else(|| Instant::now() + AFTER_FINISH_MAX));
+    }
+    reader.finish(partial)
+}
+
 #[derive(Debug)]
-pub struct Reader {
+struct Reader {
     format: Format,
     parser: Parser,
     /// The beginning of a character that the next chunk completes.
@@ -29,7 +67,19 @@ pub struct Reader {
     bytes: usize,
     /// Whether a part has ended, so that further text begins a new paragraph.
     has_part_ended: bool,
-    is_finished: bool,
+    /// The text's length and `has_part_ended` when the current step began.
+    step_start: (usize, bool),
+    stage: Stage,
+    reason: FinishReason,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Open,
+    /// The reply is complete, unless another stream follows.
+    Finished,
+    /// `[DONE]` has arrived.
+    Closed,
 }
 
 #[derive(Debug, Deserialize)]
@@ -39,7 +89,14 @@ enum Event {
         delta: String,
     },
     TextEnd,
-    Finish,
+    Start,
+    StartStep,
+    /// Retracts the current step, or the whole message if it has no steps.
+    ResetStep,
+    Finish {
+        #[serde(rename = "finishReason")]
+        reason: Option<String>,
+    },
     Abort,
     Error {
         #[serde(rename = "errorText")]
@@ -51,19 +108,21 @@ enum Event {
 }
 
 impl Reader {
-    pub fn new(format: Format) -> Reader {
+    fn new(format: Format) -> Reader {
         Reader {
             format,
             parser: Parser::default(),
             incomplete: Vec::new(),
             bytes: 0,
             has_part_ended: false,
-            is_finished: false,
+            step_start: (0, false),
+            stage: Stage::Open,
+            reason: FinishReason::Stop,
         }
     }
 
     /// Parses the next bytes. Returns `true` if no more are needed.
-    pub fn take(&mut self, chunk: &[u8], partial: &Partial) -> Result<bool, Failure> {
+    fn take(&mut self, chunk: &[u8], partial: &Partial) -> Result<bool, Failure> {
         self.bytes += chunk.len();
         if self.bytes > STREAM_BYTES_MAX {
             let detail = format!("the response exceeds {STREAM_BYTES_MAX} bytes");
@@ -73,13 +132,13 @@ impl Reader {
             Format::Text => self.take_text(chunk, partial)?,
             Format::Events => self.take_events(chunk, partial)?,
         }
-        Ok(self.is_finished || partial.is_full())
+        Ok(self.stage == Stage::Closed || partial.is_full())
     }
 
     /// Checks that the received text is a complete reply.
-    pub fn finish(&self, partial: &Partial) -> Result<(), Failure> {
+    fn finish(&self, partial: &Partial) -> Result<(), Failure> {
         match self.format {
-            _ if self.is_finished || partial.is_full() => Ok(()),
+            _ if self.stage != Stage::Open || partial.is_full() => self.reason.apply(partial),
             Format::Text if self.incomplete.is_empty() => Ok(()),
             Format::Text => Err(not_utf8()),
             Format::Events => Err(Failure::new(
@@ -106,7 +165,7 @@ impl Reader {
         let fed = self.parser.feed(chunk, &mut events);
         for data in events {
             self.add(&data, partial)?;
-            if self.is_finished || partial.is_full() {
+            if self.stage == Stage::Closed || partial.is_full() {
                 return Ok(());
             }
         }
@@ -115,7 +174,10 @@ impl Reader {
 
     fn add(&mut self, data: &str, partial: &Partial) -> Result<(), Failure> {
         let event = match data.trim() {
-            "[DONE]" => Event::Finish,
+            "[DONE]" => {
+                self.stage = Stage::Closed;
+                return Ok(());
+            }
             "" => Event::Other,
             json => serde_json::from_str(json).map_err(|_| {
                 Failure::new(
@@ -131,9 +193,24 @@ impl Reader {
                     partial.push("\n\n");
                 }
                 partial.push(&delta);
+                self.stage = Stage::Open;
             }
             Event::TextEnd => self.has_part_ended = true,
-            Event::Finish => self.is_finished = true,
+            Event::Start => self.stage = Stage::Open,
+            Event::StartStep => {
+                self.stage = Stage::Open;
+                self.step_start = (partial.bytes(), self.has_part_ended);
+            }
+            Event::ResetStep => {
+                let (bytes, has_part_ended) = self.step_start;
+                partial.retract_to(bytes);
+                self.has_part_ended = has_part_ended;
+                (self.stage, self.reason) = (Stage::Open, FinishReason::Stop);
+            }
+            Event::Finish { reason } => {
+                let reason = FinishReason::parse(&reason.unwrap_or_default())?;
+                (self.stage, self.reason) = (Stage::Finished, reason.unwrap_or(self.reason));
+            }
             Event::Abort => return Err(failed()),
             Event::Error { text } => {
                 let reason = text.as_deref().and_then(crate::agents::refusal::shortened);
@@ -184,6 +261,47 @@ mod tests {
         check(Format::Text, "añb 🙂".as_bytes(), Ok("añb 🙂"));
         check(Format::Text, b"a\xffb", Err(FailureKind::Garbage));
         check(Format::Text, b"a\xf0\x9f", Err(FailureKind::Garbage));
+    }
+
+    /// Checks a stream of these words: a text in upper case, `finish:REASON`, or another part's type.
+    #[track_caller]
+    fn check_script(script: &str, expected: Result<&str, FailureKind>) {
+        let parts = script.split(' ').map(|word| match word.split_once(':') {
+            Some((_, reason)) => format!(r#"{{"type":"finish","finishReason":"{reason}"}}"#),
+            None if word.starts_with(char::is_uppercase) => {
+                format!(r#"{{"type":"text-delta","delta":"{word}"}}"#)
+            }
+            None => format!(r#"{{"type":"{word}"}}"#),
+        });
+        let bytes: Vec<u8> = parts.flat_map(|part| events(&[&part])).collect();
+        check(Format::Events, &bytes, expected);
+    }
+
+    #[test]
+    fn an_early_end_is_marked_or_fails() {
+        for end in ["length", "content-filter", "other", "length finish"] {
+            check_script(&format!("A finish:{end}"), Ok("A … (cut off)"));
+        }
+        for end in ["abort finish", "finish:error", "finish:interrupted"] {
+            check_script(&format!("A {end}"), Err(FailureKind::Cut));
+        }
+        check_script("finish:length", Err(FailureKind::Garbage));
+    }
+
+    #[test]
+    fn another_stream_or_an_error_may_follow_a_finish() {
+        check_script("A text-end finish:length start B finish:stop", Ok("A\n\nB"));
+        for rest in ["error", "start", "B", "reset-step"] {
+            check_script(&format!("A finish {rest}"), Err(FailureKind::Cut));
+        }
+    }
+
+    #[test]
+    fn a_reset_retracts_the_current_step() {
+        check_script("A text-end B reset-step C finish", Ok("C"));
+        check_script("A text-end start-step B reset-step finish", Ok("A"));
+        let twice = "A text-end start-step É reset-step C finish-step reset-step D finish";
+        check_script(twice, Ok("A\n\nD"));
     }
 
     #[test]

@@ -64,6 +64,33 @@ fn a_new_leader_restarts_the_reply_and_a_long_answer_is_whole() {
 }
 
 #[test]
+fn a_retracted_step_is_replaced_within_its_attempt_and_an_early_end_is_marked() {
+    run(120, async {
+        let stage = Stage::new(1, STREAM).await;
+        let room = stage.room().await;
+        room.post(&["/hook write"]).await;
+        let event = |part: Value| format!("data: {part}\n\n");
+        let text = |delta: &str| event(json!({ "type": "text-delta", "delta": delta }));
+        let mut call = stage.call().await;
+        call.begin("text/event-stream").await;
+        call.write(&text("wrong")).await;
+        until_text(&room, 2, "wrong").await;
+        let right = "é".repeat(100_000);
+        let rest = [
+            event(json!({ "type": "reset-step" })),
+            text(&right),
+            event(json!({ "type": "finish", "finishReason": "length" })),
+        ];
+        // The response stays open.
+        call.write(&rest.concat()).await;
+        assert_eq!(until_state(&room, "done", "reply_seq").await["attempt"], 1);
+        let reply = room.reply().await;
+        assert!(reply["message"] == format!("{right} … (cut off)") && reply["streaming"].is_null());
+        assert_eq!(reply["truncated"], true);
+    });
+}
+
+#[test]
 fn stopping_keeps_the_text_and_the_asker_can_delete_it() {
     run(120, async {
         let stage = Stage::new(1, STREAM).await;
