@@ -2,7 +2,16 @@
 
 import { checkAgent } from "./agents/path.js";
 import { Follower } from "./ai/follower.js";
-import { isFinished, messagesOf, openQuestionOf, turnsOf } from "./ai/turns.js";
+import { Mirror } from "./ai/mirror.js";
+import {
+  answerId,
+  isFinished,
+  mayBeFailure,
+  messagesOf,
+  openQuestionOf,
+  shownQuestionOf,
+  turnsOf,
+} from "./ai/turns.js";
 import { checkArgument } from "./src/error.js";
 import { abortable } from "./src/retry.js";
 
@@ -18,17 +27,26 @@ import { abortable } from "./src/retry.js";
  * @property {number} [history] How many of the channel's messages to load, 1,000 at most. Default: 100.
  */
 
+/** In a direct conversation, a message without `reply_to` would answer any open question, even an unseen one. */
+const NO_MESSAGE = "00000000-0000-0000-0000-000000000000";
+const QUESTION_CLOSED = "The reply had no effect, because the question was already answered or has expired.";
+
 export class AccordChatTransport {
   #accord;
   #agent;
   #channel;
   #isClosed = false;
-  /** @type {Promise<unknown>} The latest send. */
+  /** @type {Promise<unknown>} Resolves when all sends so far have ended. */
   #sending = Promise.resolve();
   /** @type {string | undefined} The job whose answer `loadMessages` has returned before it was complete. */
   #incomplete;
   /** @type {Follower | undefined} */
   #follower;
+  #mirror;
+  /** @type {WeakMap<object, JobInfo["state"] | undefined>} By answer, for those that may be failure notices. */
+  #states = new WeakMap();
+  /** @type {string | undefined} The newest message when no question was open. A question would be a newer one. */
+  #noQuestionAt;
 
   /**
    * Joins the channel until `close()`.
@@ -42,6 +60,12 @@ export class AccordChatTransport {
     this.#accord = accord;
     this.#agent = agent;
     this.#channel = accord.channel(server, channel, { history });
+    this.#mirror = new Mirror(this.#channel, async () => {
+      const turns = await this.#readTurns();
+      // The turns can have this chat's own post before its id is known.
+      await this.#sending;
+      return { stored: turns.flatMap(messagesOf), streamed: this.#follower?.messageId };
+    });
   }
 
   /**
@@ -49,32 +73,40 @@ export class AccordChatTransport {
    * @returns {Promise<AccordUIMessage[]>}
    */
   async loadMessages() {
-    await this.#channel.whenCaughtUp();
-    const turns = this.#turns;
+    const turns = await this.#readTurns();
     const last = turns.at(-1);
-    if (last && isOpen(last)) {
-      this.#incomplete = last.command.id;
-      const open = openQuestionOf(await this.#readJob(last.command.id), last.questions);
-      if (open) last.questions.push({ question: await this.#channel.get(open.seq) });
-    }
-    return turns.flatMap(messagesOf);
+    if (last && isOpen(last)) this.#incomplete = last.command.id;
+    const messages = turns.flatMap(messagesOf);
+    this.#mirror.markKnown(messages.map(({ id }) => id));
+    return messages;
   }
 
   /**
-   * Posts the last message: as the reply to a waiting question, or else as a new command.
+   * Adds the turns of the user's other tabs to the chat, and keeps its answers current.
+   * @param {(update: (messages: AccordUIMessage[]) => AccordUIMessage[]) => void} setMessages That of `useChat`.
+   * @returns {() => void} Ends the subscription.
+   */
+  subscribe(setMessages) {
+    return this.#mirror.subscribe(setMessages);
+  }
+
+  /**
+   * Posts the last message: as the reply to the question that `messages` shows, or else as a new command.
    * @param {Parameters<ChatTransport<UIMessage>["sendMessages"]>[0]} request
    * @returns {Promise<ReadableStream<UIMessageChunk>>}
    */
-  async sendMessages({ messages, body, abortSignal = new AbortController().signal }) {
+  async sendMessages({ messages, trigger, messageId, body, abortSignal = new AbortController().signal }) {
     const last = messages.at(-1);
     checkArgument(last?.role === "user", "The last message must be the user's.");
     const texts = last.parts.map((part) => {
       checkArgument(part.type === "text", `A message can have only text, and no "${part.type}" part.`);
       return part.text;
     });
-    const sending = this.#send(texts.join("\n\n"), body);
-    this.#sending = sending.catch(() => {});
-    return this.#follow(await abortable(sending, abortSignal));
+    const isResent = trigger === "regenerate-message" || Boolean(messageId);
+    const sending = this.#send(texts.join("\n\n"), body, isResent ? undefined : shownQuestionOf(messages));
+    this.#sending = Promise.allSettled([this.#sending, sending]).then(() => {});
+    const { job, errorText } = await abortable(sending, abortSignal);
+    return this.#follow(job, errorText);
   }
 
   /**
@@ -110,6 +142,7 @@ export class AccordChatTransport {
   close() {
     if (!this.#isClosed) this.#channel.leave();
     this.#isClosed = true;
+    this.#mirror.close();
   }
 
   get #turns() {
@@ -117,19 +150,50 @@ export class AccordChatTransport {
     return turnsOf(this.#channel.state.messages, { username, agent: this.#agent });
   }
 
+  /** Returns the turns, with the details that only their jobs have. */
+  async #readTurns() {
+    await this.#channel.whenCaughtUp();
+    const turns = this.#turns;
+    const last = turns.at(-1);
+    const newest = this.#channel.state.messages.at(-1)?.id;
+    if (last && isOpen(last) && newest !== this.#noQuestionAt) {
+      const open = openQuestionOf(await this.#readJob(last.command.id), last.questions);
+      if (open) last.questions.push({ question: await this.#channel.get(open.seq) });
+      else this.#noQuestionAt = newest;
+    }
+    for (const turn of turns) {
+      const { answer, command } = turn;
+      if (!answer || !mayBeFailure(answer)) continue;
+      if (!this.#states.has(answer)) this.#states.set(answer, (await this.#readJob(command.id))?.state);
+      turn.state = this.#states.get(answer);
+    }
+    return turns;
+  }
+
   /**
    * @param {string} text
    * @param {Data | undefined} data
-   * @returns {Promise<string>} The job that continues.
+   * @param {{job: string, id: string} | undefined} question The one that the chat shows.
+   * @returns {Promise<{job: string, errorText?: string}>} The job that continues.
    */
-  async #send(text, data) {
+  async #send(text, data, question) {
     await this.#channel.whenCaughtUp();
-    const last = this.#turns.at(-1);
-    const question = last && openQuestionOf(await this.#unfinishedJob(last), last.questions);
-    if (!question) return this.#post(this.#agent ? `/${this.#agent} ${text}` : text, { data });
+    const job = question && (await this.#readJob(question.job));
+    if (!question || !job || isFinished(job)) {
+      const command = this.#agent ? `/${this.#agent} ${text}` : text;
+      const replyTo = command.startsWith("/") ? undefined : NO_MESSAGE;
+      return { job: await this.#post(command, { data, replyTo }) };
+    }
+    const refused = { job: job.id, errorText: QUESTION_CLOSED };
+    if (openQuestionOf(job, [])?.id !== question.id) return refused;
     const id = await this.#post(text, { data, replyTo: question.id });
     // A reply that is a command starts a job of its own.
-    return text.startsWith("/") && (await this.#readJob(id)) ? id : last.command.id;
+    if (text.startsWith("/") && (await this.#readJob(id))) return { job: id };
+    // Another tab may have replied since the job was read.
+    const first = this.#turns
+      .flatMap((turn) => turn.questions)
+      .find((each) => each.question.id === question.id);
+    return first && first.reply?.id !== id ? refused : { job: job.id };
   }
 
   /**
@@ -140,6 +204,7 @@ export class AccordChatTransport {
   async #post(text, options) {
     const channel = this.#channel;
     const { id, seq } = await channel.send(text, options);
+    this.#mirror.markKnown([id, answerId(id)]);
     while (channel.state.status !== "closed" && (channel.state.messages.at(-1)?.seq ?? 0) < seq) {
       await new Promise((resolve) => {
         const remove = channel.on("state", () => resolve(remove()));
@@ -150,10 +215,12 @@ export class AccordChatTransport {
 
   /**
    * @param {string} id
+   * @param {string} [errorText]
    * @returns {ReadableStream<UIMessageChunk>}
    */
-  #follow(id) {
+  #follow(id, errorText) {
     const host = {
+      errorText,
       channel: this.#channel,
       answered: () => this.#turns.find(({ command }) => command.id === id)?.questions ?? [],
       readJob: () => this.#readJob(id),
@@ -161,6 +228,7 @@ export class AccordChatTransport {
     /** @type {Follower} */
     let follower;
     this.#incomplete = id;
+    this.#mirror.markKnown([answerId(id)]);
     return new ReadableStream({
       start: (output) => {
         follower = this.#follower = new Follower(id, host, output);

@@ -5,7 +5,7 @@
 
 import { AccordError } from "../accord.js";
 import { isTransient, Timer } from "../src/retry.js";
-import { answerId, isFinished, metadataOf, openQuestionOf, questionPart } from "./turns.js";
+import { answerId, isFinished, mayBeFailure, metadataOf, openQuestionOf, questionPart } from "./turns.js";
 
 /** @import { UIMessageChunk } from "ai" */
 /** @import { Channel, Message } from "../accord.js" */
@@ -16,6 +16,7 @@ import { answerId, isFinished, metadataOf, openQuestionOf, questionPart } from "
  * @property {Channel} channel
  * @property {() => Turn["questions"]} answered The job's questions that have a reply.
  * @property {() => Promise<JobInfo | undefined>} readJob
+ * @property {string} [errorText] Ends the stream with this error, once it has written the answer as it is now.
  */
 
 /** No frame reports that a job without an answer was cancelled, so the job is polled. The interval doubles. */
@@ -59,12 +60,13 @@ export class Follower {
       const job = await this.#host.readJob();
       const { channel, answered } = this.#host;
       const open = openQuestionOf(job, answered());
+      if (!job && this.#answer) return this.#finish(this.#answer);
       if (!job) throw new AccordError("No agent has received this message.", 404, "/problems/unknown-job");
-      if (open || isFinished(job)) {
+      if (open || isFinished(job) || this.#host.errorText) {
         // The frames can be behind the job.
         const read = (/** @type {number | undefined} */ seq) => (seq ? channel.get(seq) : undefined);
         const [answer, question] = await Promise.all([read(job.reply_seq), read(open?.seq)]);
-        return this.#finish(answer, question);
+        return this.#finish(answer, question, job.state);
       }
     } catch (error) {
       if (!(error instanceof AccordError && isTransient(error))) return this.#fail(error);
@@ -78,11 +80,21 @@ export class Follower {
     for (const remove of this.#listeners) remove();
   }
 
+  /** The id of the message that this stream still writes. */
+  get messageId() {
+    return this.#isClosed ? undefined : answerId(this.#id);
+  }
+
+  get #answer() {
+    return this.#host.channel.state.messages.find(({ agent, reply_to }) => agent && reply_to === this.#id);
+  }
+
   #update() {
-    const { status, error, messages, answers } = this.#host.channel.state;
+    const { status, error, answers } = this.#host.channel.state;
     if (status === "closed")
       return this.#fail(error ?? new AccordError("The transport was closed.", 0, "/problems/closed"));
-    const answer = messages.find(({ agent, reply_to }) => agent && reply_to === this.#id);
+    const answer = this.#answer;
+    if (mayBeFailure(answer)) return void this.check();
     if (answer && !answer.streaming) return this.#finish(answer);
     // The deltas of an agent with `reply = "message"` are absent for a moment after a reconnect.
     const text = answer?.message ?? answers.find(({ job }) => job === this.#id)?.text ?? this.#text;
@@ -116,16 +128,19 @@ export class Follower {
   /**
    * @param {Message | undefined} answer
    * @param {Message} [question] The one for which the job waits.
+   * @param {JobInfo["state"]} [state]
    */
-  #finish(answer, question) {
+  #finish(answer, question, state) {
     if (this.#isClosed) return;
     this.close();
     const questions = [...this.#host.answered(), ...(question ? [{ question }] : [])];
-    if (answer || this.#text !== undefined || questions.length > 0) {
+    const { errorText } = this.#host;
+    if (answer || errorText || this.#text !== undefined || questions.length > 0) {
       this.#write(answer?.message ?? this.#text ?? "", questions);
       this.#output.enqueue({ type: "text-end", id: TEXT_ID });
-      this.#output.enqueue({ type: "finish", messageMetadata: metadataOf(answer) });
+      this.#output.enqueue({ type: "finish", messageMetadata: metadataOf(answer, state) });
     }
+    if (errorText) this.#output.enqueue({ type: "error", errorText });
     this.#output.close();
   }
 

@@ -10,7 +10,7 @@
  * @property {string} [reply] The user's reply. Absent while the job waits for it.
  */
 
-/** @typedef {{data?: Data, interrupted?: boolean}} AnswerMetadata */
+/** @typedef {{data?: Data, interrupted?: boolean, failed?: boolean, truncated?: boolean}} AnswerMetadata */
 /** @typedef {UIMessage<AnswerMetadata, {question: Question}>} AccordUIMessage */
 
 /**
@@ -27,7 +27,10 @@
  * @property {string} text Without the agent's name.
  * @property {Message} [answer]
  * @property {{question: Message, reply?: Message}[]} questions
+ * @property {JobInfo["state"]} [state] The job's, if it was read.
  */
+
+const ANSWER_SUFFIX = "-answer";
 
 /**
  * A question does not name its job. One that the user has answered belongs to the user's last turn before it.
@@ -39,21 +42,23 @@ export function turnsOf(messages, { username, agent }) {
   const prefix = new RegExp(agent ? `^/${agent}(\\s+|$)` : "");
   /** @type {Map<string | undefined, Message>} By job. */
   const answers = new Map(messages.filter((each) => each.agent).map((each) => [each.reply_to, each]));
-  /** @type {Map<string | number | undefined, {question: Message, turn?: Turn}>} By id and by `seq`. */
+  /** @type {Map<string | number | undefined, {question: Message, turn?: Turn, isClosed?: boolean}>} By id and by `seq`. */
   const questions = new Map();
   /** @type {Turn[]} */
   const turns = [];
   for (const message of messages) {
     if (message.deleted) continue;
     if (message.agent && !message.reply_to) {
-      for (const key of [message.id, message.seq])
-        questions.set(key, { question: message, turn: turns.at(-1) });
+      const asked = { question: message, turn: turns.at(-1) };
+      for (const key of [message.id, message.seq]) questions.set(key, asked);
     }
     if (message.agent || message.username !== username) continue;
     const answer = answers.get(message.id);
     const asked = questions.get(message.reply_to) ?? questions.get(message.thread);
-    if (asked && !answer) {
-      for (const key of [asked.question.id, asked.question.seq]) questions.delete(key);
+    // A second reply neither answers the question nor starts a job.
+    if (asked?.isClosed && !message.message.startsWith("/")) continue;
+    if (asked && !asked.isClosed && !answer) {
+      asked.isClosed = true;
       asked.turn?.questions.push({ question: asked.question, reply: message });
     } else if (!message.thread && (prefix.test(message.message) || (answer && answer.agent === agent))) {
       turns.push({ command: message, text: message.message.replace(prefix, ""), answer, questions: [] });
@@ -72,6 +77,26 @@ export function openQuestionOf(job, answered) {
   return answered.some((each) => each.question.id === question?.id) ? undefined : question;
 }
 
+/**
+ * Returns the unanswered question that a chat shows in its last answer.
+ * @param {UIMessage[]} messages
+ */
+export function shownQuestionOf(messages) {
+  const answer = messages.filter(({ role }) => role === "assistant").at(-1);
+  const part = /** @type {AccordUIMessage | undefined} */ (answer)?.parts.at(-1);
+  if (!answer?.id.endsWith(ANSWER_SUFFIX) || part?.type !== "data-question") return undefined;
+  if (!part.id || part.data.reply !== undefined) return undefined;
+  return { job: answer.id.slice(0, -ANSWER_SUFFIX.length), id: part.id };
+}
+
+/**
+ * Returns whether only its job can tell if this is a failure notice. Below feature level 12, one has no `failed`.
+ * @param {Message | undefined} answer
+ */
+export function mayBeFailure(answer) {
+  return Boolean(answer && !answer.streaming && !answer.failed && answer.message.startsWith("No answer"));
+}
+
 /** @param {JobInfo} job */
 export function isFinished({ state }) {
   return ["done", "failed", "cancelled"].includes(state);
@@ -79,7 +104,7 @@ export function isFinished({ state }) {
 
 /** @param {string} job */
 export function answerId(job) {
-  return `${job}-answer`;
+  return job + ANSWER_SUFFIX;
 }
 
 /** @param {Turn["questions"][number]} asked */
@@ -93,10 +118,16 @@ export function questionPart({ question, reply }) {
 
 /**
  * @param {Message | undefined} answer
+ * @param {JobInfo["state"]} [state]
  * @returns {AnswerMetadata}
  */
-export function metadataOf(answer) {
-  return { ...(answer?.data && { data: answer.data }), ...(answer?.interrupted && { interrupted: true }) };
+export function metadataOf(answer, state) {
+  return {
+    ...(answer?.data && { data: answer.data }),
+    ...((answer?.interrupted || state === "cancelled") && { interrupted: true }),
+    ...((answer?.failed || state === "failed") && { failed: true }),
+    ...((answer?.truncated || answer?.message.endsWith(" … (cut off)")) && { truncated: true }),
+  };
 }
 
 /**
@@ -104,14 +135,14 @@ export function metadataOf(answer) {
  * @param {Turn} turn
  * @returns {AccordUIMessage[]}
  */
-export function messagesOf({ command, text, answer, questions }) {
+export function messagesOf({ command, text, answer, questions, state: jobState }) {
   const messages = [userMessage(command.id, text)];
   if ((answer && !answer.deleted) || questions.length > 0) {
     const state = answer?.streaming ? "streaming" : "done";
     messages.push({
       id: answerId(command.id),
       role: "assistant",
-      metadata: metadataOf(answer),
+      metadata: metadataOf(answer, jobState),
       parts: [{ type: "text", text: answer?.message ?? "", state }, ...questions.map(questionPart)],
     });
   }

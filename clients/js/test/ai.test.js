@@ -6,7 +6,7 @@ import { describe, it } from "node:test";
 import { Chat } from "@ai-sdk/react";
 import { build } from "esbuild";
 import { AccordChatTransport } from "../ai.js";
-import { Worker } from "../worker.js";
+import { PermanentError, Worker } from "../worker.js";
 import { becomes, connect } from "./support/clients.js";
 import { inTime, until } from "./support/until.js";
 import { createWorld, read } from "./support/world.js";
@@ -98,6 +98,92 @@ describe("the AI SDK's chat", () => {
     await ended(first.chat.resumeStream());
     await first.shows(["user", "Save it"], answer);
   });
+
+  /** Returns a function that opens a tab on a new conversation. "Help" asks two questions, and returns the replies. */
+  async function converse(t, kind, reply = "stream") {
+    const handler = async (job) => {
+      if (job.text !== "Help") return `Heard ${job.text}`;
+      return `${(await job.ask("Refund?")).message}, ${(await job.ask("Close?")).message}`;
+    };
+    await work(t, handler, { triggers: [kind], reply });
+    if (kind === "command") return () => open(t);
+    const accord = connect(t, world.cluster.urls, { username: "sample-a" });
+    const { id } = await accord.openDirect(world.channel.server, [], { agent: "dice" });
+    return () => open(t, id, {});
+  }
+  const say = ({ chat }, text, messageId) => ended(chat.sendMessage({ text, messageId }));
+
+  for (const kind of ["command", "direct"]) {
+    it(`answers no question from a stale tab, by regenerating or by editing, with the ${kind} trigger`, async (t) => {
+      const tab = await converse(t, kind);
+      const [first, empty] = [await tab(), await tab()];
+      await say(first, "Help");
+      const stale = await tab();
+      await say(first, "yes");
+      const [regenerating, editing] = [await tab(), await tab()];
+      await say(stale, "stale");
+      assert.match(stale.chat.error.message, /already answered/);
+      const asking = ["assistant", "", { text: "Refund?", reply: "yes" }, { text: "Close?" }];
+      await stale.shows(["user", "Help"], asking, ["user", "stale"]);
+      await ended(regenerating.chat.regenerate());
+      await say(editing, "edited", editing.chat.lastMessage.id);
+      await say(empty, "unaware");
+      assert.deepEqual(
+        [regenerating, editing, empty].map(({ chat }) => chat.lastMessage.parts[0].text),
+        ["Heard yes", "Heard edited", "Heard unaware"],
+      );
+      await say(stale, "no");
+      assert.deepEqual([stale.chat.status, stale.chat.messages[1].parts[0].text], ["ready", "yes, no"]);
+    });
+  }
+
+  it("accepts one of two simultaneous replies, and reports the other", async (t) => {
+    const tab = await converse(t, "direct");
+    await say(await tab(), "Help");
+    const tabs = [await tab(), await tab()];
+    await Promise.all(tabs.map((each) => say(each, "yes")));
+    assert.deepEqual(tabs.map(({ chat }) => chat.status).sort(), ["error", "ready"]);
+    const asking = ["assistant", "", { text: "Refund?", reply: "yes" }, { text: "Close?" }];
+    await (await tab()).shows(["user", "Help"], asking, ["user", "yes"]);
+  });
+
+  for (const reply of ["stream", "message"]) {
+    it(`follows another tab, and restores no edited turn, with reply = ${reply}`, async (t) => {
+      const tab = await converse(t, "direct", reply);
+      const [one, other] = [await tab(), await tab()];
+      for (const { chat, transport } of [one, other])
+        t.after(transport.subscribe((update) => (chat.messages = update(chat.messages))));
+      await say(one, "Help");
+      await other.shows(["user", "Help"], ["assistant", "", { text: "Refund?" }]);
+      await say(other, "yes");
+      const refund = { text: "Refund?", reply: "yes" };
+      await one.shows(["user", "Help"], ["assistant", "", refund, { text: "Close?" }], ["user", "yes"]);
+      await say(one, "no");
+      const answer = ["assistant", "yes, no", refund, { text: "Close?", reply: "no" }];
+      for (const { shows } of [one, other])
+        await shows(["user", "Help"], answer, ["user", "yes"], ["user", "no"]);
+      await say(other, "A", other.chat.messages[0].id);
+      await say(one, "B");
+      await other.shows(["user", "A"], ["assistant", "Heard A"], ["user", "B"], ["assistant", "Heard B"]);
+    });
+
+    it(`marks a failure and a cut answer, live and after a reload, with reply = ${reply}`, async (t) => {
+      const handler = ({ text }) => {
+        if (text === "fail") throw new PermanentError("sample failure");
+        return text === "long" ? "x".repeat(1_100_000) : "No answer is wrong.";
+      };
+      await work(t, handler, { reply });
+      const live = await open(t);
+      for (const text of ["fail", "fine", "long"]) await say(live, text);
+      for (const { chat } of [live, await open(t)]) {
+        const marks = chat.messages
+          .filter(({ role }) => role === "assistant")
+          .map(({ metadata }) => metadata);
+        // A streamed reply holds the long answer whole.
+        assert.deepEqual(marks, [{ failed: true }, {}, reply === "message" ? { truncated: true } : {}]);
+      }
+    });
+  }
 
   it("cancels a job that is queued, running or waiting", async (t) => {
     await define();
