@@ -170,7 +170,7 @@ describe("the AI SDK's chat", () => {
     it(`marks a failure and a cut answer, live and after a reload, with reply = ${reply}`, async (t) => {
       const handler = ({ text }) => {
         if (text === "fail") throw new PermanentError("sample failure");
-        return text === "long" ? "x".repeat(1_100_000) : "No answer is wrong.";
+        return text === "long" ? "x".repeat(100_000) : "No answer is wrong.";
       };
       await work(t, handler, { reply });
       const live = await open(t);
