@@ -1,4 +1,4 @@
-//! `accord subscriptions`: lists, creates and deletes durable subscriptions.
+//! `accord subscriptions`: lists, creates and deletes durable subscriptions, and resolves their failing batches.
 
 use std::time::Duration;
 
@@ -25,6 +25,12 @@ pub enum Command {
     Create(Arguments<CreateOptions>),
     /// Delete a subscription and its progress.
     Delete(Arguments<NameOptions>),
+    /// List the batches that keep failing.
+    Failing(Arguments<NameOptions>),
+    /// Halve a pushed batch that keeps failing, until the failing event is alone.
+    Isolate(Arguments<BatchOptions>),
+    /// Drop a batch that keeps failing, so that its channel continues.
+    Skip(Arguments<BatchOptions>),
 }
 
 #[derive(Debug, clap::Args)]
@@ -61,6 +67,14 @@ pub struct CreateOptions {
     endpoint: Option<String>,
 }
 
+#[derive(Debug, clap::Args)]
+pub struct BatchOptions {
+    #[command(flatten)]
+    named: NameOptions,
+    /// The batch's receipt, from `accord subscriptions failing`
+    receipt: String,
+}
+
 #[derive(Deserialize)]
 pub struct Subscription {
     name: String,
@@ -72,6 +86,8 @@ pub struct Subscription {
     oldest_pending_ms: u64,
     pub complete: bool,
     last_error: Option<String>,
+    #[serde(default)]
+    failing: Vec<Value>,
 }
 
 pub fn run(command: Command) -> Result<(), Error> {
@@ -79,6 +95,9 @@ pub fn run(command: Command) -> Result<(), Error> {
         Command::List(arguments) => arguments.execute(list),
         Command::Create(arguments) => arguments.execute(create),
         Command::Delete(arguments) => arguments.execute(delete),
+        Command::Failing(arguments) => arguments.execute(failing),
+        Command::Isolate(arguments) => arguments.execute(isolate),
+        Command::Skip(arguments) => arguments.execute(skip),
     }
 }
 
@@ -99,6 +118,15 @@ impl NameOptions {
     async fn path(&self, nodes: &Nodes) -> Result<String, Error> {
         let list = path_of(nodes, self.scope.server.as_deref()).await?;
         Ok(format!("{list}/{}", self.name))
+    }
+}
+
+impl BatchOptions {
+    async fn post(&self, nodes: &Nodes, action: &str) -> Result<(), Error> {
+        let path = format!("{}/{action}", self.named.path(nodes).await?);
+        let body = json!({ "receipts": [self.receipt] });
+        let request = Request::write(Method::POST, path).json(&body);
+        nodes.fetch::<IgnoredAny>(&request).await.map(drop)
     }
 }
 
@@ -134,7 +162,10 @@ fn row(it: Subscription) -> [String; 7] {
         } else {
             "-".to_owned()
         },
-        delivery,
+        match it.failing.len() {
+            0 => delivery,
+            count => format!("{delivery} ({count} failing)"),
+        },
     ]
 }
 
@@ -159,4 +190,32 @@ async fn delete(nodes: &Nodes, output: Output, options: NameOptions) -> Result<(
     (nodes.fetch::<IgnoredAny>(&Request::write(Method::DELETE, path))).await?;
     let result = json!({ "name": options.name, "deleted": true });
     output.print(&result, || format!("deleted subscription {}", options.name))
+}
+
+async fn failing(nodes: &Nodes, output: Output, options: NameOptions) -> Result<(), Error> {
+    let request = Request::get(options.path(nodes).await?);
+    let found = nodes.fetch::<Subscription>(&request).await?.into_body();
+    let header = ["CHANNEL", "AFTER", "POS", "EVENTS", "ATTEMPTS", "RECEIPT"];
+    let row = |batch: &Value| {
+        header.map(|name| match &batch[name.to_lowercase()] {
+            Value::String(text) => text.clone(),
+            number => number.to_string(),
+        })
+    };
+    output.print(&json!(found.failing), || {
+        table(header, found.failing.iter().map(row))
+    })
+}
+
+async fn isolate(nodes: &Nodes, output: Output, options: BatchOptions) -> Result<(), Error> {
+    options.post(nodes, "isolate").await?;
+    let text = "the batch is now halved after each failure";
+    output.print(&json!({ "isolating": true }), || text.to_owned())
+}
+
+async fn skip(nodes: &Nodes, output: Output, options: BatchOptions) -> Result<(), Error> {
+    options.post(nodes, "skip").await?;
+    output.print(&json!({ "skipped": true }), || {
+        "skipped the batch".to_owned()
+    })
 }

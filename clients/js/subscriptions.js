@@ -4,6 +4,7 @@ import { AccordError } from "./accord.js";
 import { Emitter } from "./src/emitter.js";
 import { checkArgument, checkIntegers, parseId } from "./src/error.js";
 import { Receipts } from "./subscriptions/receipts.js";
+import { Renewal } from "./subscriptions/renewal.js";
 import { Cluster, LEASE_MS_MAX, LEASE_MS_MIN } from "./worker/cluster.js";
 
 export * from "./subscriptions/types.js";
@@ -74,8 +75,32 @@ export async function deleteSubscription(client, server, name, { signal } = {}) 
 }
 
 /**
+ * Halves a pushed batch that keeps failing, until the failing event is alone.
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {string} name
+ * @param {string} receipt From the subscription's `failing`.
+ * @param {SubscriptionOptions} [options]
+ */
+export async function isolateBatch(client, server, name, receipt, { signal } = {}) {
+  await client.request(`${pathOf(server, name)}/isolate`, { body: { receipts: [receipt] }, signal });
+}
+
+/**
+ * Drops a batch that keeps failing, so that its channel continues.
+ * @param {Client} client
+ * @param {string | undefined} server Undefined for the cluster.
+ * @param {string} name
+ * @param {string} receipt From the subscription's `failing`.
+ * @param {SubscriptionOptions} [options]
+ */
+export async function skipBatch(client, server, name, receipt, { signal } = {}) {
+  await client.request(`${pathOf(server, name)}/skip`, { body: { receipts: [receipt] }, signal });
+}
+
+/**
  * Iterates over the batches of a subscription. A batch is acknowledged when the loop asks for the next one, and is
- * given back if the loop ends before that.
+ * given back if the loop ends before that. Its lease is renewed meanwhile.
  * @extends {Emitter<{warning: AccordError}>}
  */
 export class Consumer extends Emitter {
@@ -153,15 +178,17 @@ export class Consumer extends Emitter {
    */
   async *#deliver(waiting, receipts) {
     const expiresAt = performance.now() + this.#leaseMs;
-    // A later batch could expire in the hands of the application, while another consumer handles it too.
+    // Only the current batch is renewed, so that other consumers can take those that wait behind a slow one.
     const startBy = expiresAt - this.#leaseMs / 2;
+    const renewal = new Renewal(this.#cluster, this.#path, this.#leaseMs);
     try {
       while (!this.#stopping.signal.aborted && performance.now() < startBy) {
         const pulled = waiting.shift();
         if (!pulled) return;
-        yield* this.#lend(pulled, expiresAt, receipts);
+        yield* this.#lend(pulled, renewal, receipts);
       }
     } finally {
+      renewal.stop();
       // If this fails, the leases run out.
       for (const { receipt } of waiting) receipts.send(receipt, { action: "nack", delayMs: 0, expiresAt });
     }
@@ -169,15 +196,17 @@ export class Consumer extends Emitter {
 
   /**
    * @param {PulledBatch} pulled
-   * @param {number} expiresAt
+   * @param {Renewal} renewal
    * @param {Receipts} receipts
    * @returns {Generator<Batch, void, undefined>}
    */
-  *#lend(pulled, expiresAt, receipts) {
+  *#lend(pulled, renewal, receipts) {
     /** @type {{action: "ack" | "nack", result: Promise<AccordError | undefined>} | undefined} */
     let verdict;
     /** @type {(action: "ack" | "nack", delayMs?: number) => NonNullable<typeof verdict>} */
     const decide = (action, delayMs) => {
+      if (!verdict) renewal.hold(undefined);
+      const expiresAt = performance.now() + this.#leaseMs;
       verdict ??= { action, result: receipts.send(pulled.receipt, { action, delayMs, expiresAt }) };
       return verdict;
     };
@@ -198,6 +227,7 @@ export class Consumer extends Emitter {
       },
     };
     try {
+      renewal.hold(pulled.receipt);
       yield { ...pulled, ...methods };
       if (!verdict)
         decide("ack").result.then((error) => error && this.#warn("could not acknowledge a batch", error));

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use accord_raft::BATCH_CONTROL_LEVEL;
+use accord_raft::BatchAction;
+use accord_raft::FailingBatch;
 use accord_raft::Lag;
 use accord_raft::Subscription;
 use accord_raft::machine::directory::subscriptions::EventTypes;
@@ -63,6 +66,19 @@ struct LagView {
     complete: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_error: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failing: Vec<FailingView>,
+}
+
+#[derive(Debug, Serialize)]
+struct FailingView {
+    server: Uuid,
+    channel: Uuid,
+    after: String,
+    pos: String,
+    events: usize,
+    attempts: u32,
+    receipt: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -74,6 +90,12 @@ pub struct Ack {
 pub struct Nack {
     receipts: Vec<String>,
     delay_ms: Option<u32>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Extend {
+    receipts: Vec<String>,
+    lease_ms: Option<u64>,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for Named {
@@ -169,6 +191,34 @@ pub async fn nack(
     Ok(StatusCode::NO_CONTENT)
 }
 
+pub async fn extend(
+    State(app): State<Arc<App>>,
+    named: Named,
+    Json(Extend { receipts, lease_ms }): Json<Extend>,
+) -> Result<StatusCode, Problem> {
+    subscriptions::act(&app, &named, receipts, BatchAction::Extend { lease_ms }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub async fn isolate(
+    State(app): State<Arc<App>>,
+    named: Named,
+    Json(body): Json<Ack>,
+) -> Result<StatusCode, Problem> {
+    subscriptions::act(&app, &named, body.receipts, BatchAction::Isolate).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Acknowledges batches that nobody has handled. Unlike [`ack`], its route is audited.
+pub async fn skip(
+    State(app): State<Arc<App>>,
+    named: Named,
+    body: Json<Ack>,
+) -> Result<StatusCode, Problem> {
+    subscriptions::require_level(&app, BATCH_CONTROL_LEVEL).await?;
+    ack(State(app), named, body).await
+}
+
 async fn views_with_lag<'a>(
     app: &App,
     all: &'a [Subscription],
@@ -186,6 +236,11 @@ async fn views_with_lag<'a>(
             oldest_pending_ms: (lag.since_ms).map_or(0, |it| app.node.now_ms().saturating_sub(it)),
             complete: lag.is_complete,
             last_error: missing.or(lag.last_error),
+            failing: lag
+                .failing
+                .iter()
+                .map(|it| failing_view(subscription, it))
+                .collect(),
         };
         SubscriptionView {
             lag: Some(lag),
@@ -193,6 +248,19 @@ async fn views_with_lag<'a>(
         }
     };
     Ok(all.iter().zip(lags).map(with_lag).collect())
+}
+
+fn failing_view(subscription: &Subscription, failing: &FailingBatch) -> FailingView {
+    let batch = &failing.batch;
+    FailingView {
+        server: Uuid::from_bytes(failing.server),
+        channel: Uuid::from_bytes(batch.channel),
+        after: batch.after.to_string(),
+        pos: batch.receipt.pos().to_string(),
+        events: batch.events,
+        attempts: failing.attempts,
+        receipt: batch.receipt.text(&subscription.id),
+    }
 }
 
 fn view(subscription: &Subscription) -> SubscriptionView<'_> {

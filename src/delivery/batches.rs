@@ -1,5 +1,6 @@
 //! The JSON encoding of a durable subscription's batches (docs/build/subscriptions.md).
 
+use accord_raft::ChangeTarget;
 use accord_raft::EventBatch;
 use accord_raft::Visibility;
 use serde_json::json;
@@ -79,8 +80,27 @@ fn write_fields(out: &mut Vec<u8>, batch: &EventBatch, names: &DisplayNames) {
         write_json(out, notice);
         out.push(b',');
     }
-    encode::write_events(out, &batch.events, names);
+    let mut targets = batch.fields.targets.iter().peekable();
+    encode::write_events(out, &batch.events, names, |out, pos| {
+        if let Some(target) = targets.next_if(|it| it.pos == pos) {
+            write_target(out, target);
+        }
+    });
     end_array(out);
+}
+
+fn write_target(out: &mut Vec<u8>, target: &ChangeTarget) {
+    let fields = [
+        ("username", Some(&target.username)),
+        ("agent", target.agent.as_ref()),
+        ("message", target.text.as_ref()),
+    ];
+    for (name, text) in fields {
+        if let Some(text) = text {
+            write_text(out, format_args!(r#","{name}":"#));
+            write_json(out, text.as_str());
+        }
+    }
 }
 
 /// Closes an array in which a comma follows each item.

@@ -4,25 +4,30 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::time::Duration;
 
+use accord_raft::BatchAction;
 use accord_raft::EventBatch;
 use accord_raft::Permit;
 use accord_raft::Pull;
 use accord_raft::Receipt;
 use accord_raft::Share;
 use accord_raft::Subscription;
+use accord_raft::lock;
 use accord_raft::pause;
 use accord_raft::vital;
 use futures_util::StreamExt as _;
 use sha2::Digest as _;
 use sha2::Sha256;
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::app::App;
 use super::app::Phase;
 use crate::agents::retry;
+use crate::agents::retry::FailureKind;
 use crate::agents::webhook::push::PushEndpoint;
 use crate::delivery::batches;
 
@@ -38,6 +43,20 @@ struct Pusher(AbortHandle);
 impl Drop for Pusher {
     fn drop(&mut self) {
         self.0.abort();
+    }
+}
+
+/// The time until which `Retry-After` pauses a subscription's pushes from this node.
+struct Paused(Mutex<Instant>);
+
+impl Paused {
+    fn extend(&self, delay: Duration) {
+        let mut until = lock(&self.0);
+        *until = (*until).max(Instant::now() + delay.min(retry::RETRY_AFTER_MAX));
+    }
+
+    fn remaining(&self) -> Duration {
+        lock(&self.0).saturating_duration_since(Instant::now())
     }
 }
 
@@ -84,18 +103,24 @@ async fn push_all(app: Arc<App>, endpoint: Arc<PushEndpoint>, subscription: Arc<
         batches_max: 1,
     };
     let share = Share::of_server(subscription.server.as_ref()).with_user(subscription.id);
+    let paused = Arc::new(Paused(Mutex::new(Instant::now())));
     loop {
         app.node.wait_for_own_batches(&subscription).await;
         let slot = endpoint.slots.take(share, 1).await;
         if app.phase() != Phase::Running {
             return;
         }
+        if !paused.remaining().is_zero() {
+            drop(slot);
+            pause(paused.remaining()).await;
+            continue;
+        }
         let taken = app.node.take_own_batches(&subscription, pull);
         let (app, endpoint) = (Arc::clone(&app), Arc::clone(&endpoint));
-        let subscription = Arc::clone(&subscription);
+        let (subscription, paused) = (Arc::clone(&subscription), Arc::clone(&paused));
         accord_raft::spawn(async move {
             if let Some(batch) = Box::pin(taken).await.pop() {
-                Box::pin(push(&app, &endpoint, &subscription, batch, slot)).await;
+                Box::pin(push(&app, &endpoint, &subscription, &paused, batch, slot)).await;
             }
         });
     }
@@ -105,6 +130,7 @@ async fn push(
     app: &App,
     endpoint: &PushEndpoint,
     subscription: &Subscription,
+    paused: &Paused,
     batch: EventBatch,
     slot: Permit,
 ) {
@@ -123,6 +149,12 @@ async fn push(
             Err(_) => (None, "the acknowledgement could not be stored".to_owned()),
         },
         Err(failure) => {
+            paused.extend(failure.retry_after.unwrap_or_default());
+            if failure.kind == FailureKind::Status(413) {
+                app.node
+                    .act_on_batches(subscription, &[receipt], BatchAction::Halve)
+                    .await;
+            }
             let error = failure.full_message();
             tracing::debug!(
                 subscription = subscription.name,

@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use accord_raft::BATCH_CONTROL_LEVEL;
 use accord_raft::BATCHES_MAX;
+use accord_raft::BatchAction;
 use accord_raft::Consistency;
 use accord_raft::EventBatch;
 use accord_raft::ExecuteError;
@@ -104,7 +106,7 @@ pub struct PullRequest {
 
 /// Lists a scope's subscriptions by a linearizable read.
 pub async fn list(app: &App, scope: Scope) -> Result<Vec<Subscription>, Problem> {
-    require_level(app).await?;
+    require_level(app, SUBSCRIPTIONS_LEVEL).await?;
     let caught_up = app.node.catch_up_directory(Consistency::Linearizable).await;
     caught_up.map_err(read_failed)?;
     super::rules::require_scope(app, scope).await?;
@@ -199,7 +201,7 @@ pub async fn pull(
     }
 }
 
-/// Acknowledges all batches whose leases have not ended.
+/// Acknowledges all batches whose eras have not ended.
 pub async fn acknowledge(app: &App, named: &Named, texts: Vec<String>) -> Result<(), Problem> {
     let (subscription, receipts) = parse_receipts(app, named, &texts).await?;
     // Each copy of a receipt would be written.
@@ -229,8 +231,37 @@ pub async fn acknowledge(app: &App, named: &Named, texts: Vec<String>) -> Result
     if expired.is_empty() {
         return Ok(());
     }
-    let detail = "The leases in \"receipts\" ended before this request, or their channels were recovered, so their \
-                  events are sent again. Any other receipts are acknowledged. Pull with a longer \"lease_ms\" if this recurs.";
+    let detail = "The channels of \"receipts\" were restored or recovered, so their events are sent again. Any other \
+                  receipts are acknowledged.";
+    Err(Problem::new(kind::EXPIRED, detail).with_receipts(expired))
+}
+
+/// Changes all batches that are still their channels' current ones.
+pub async fn act(
+    app: &App,
+    named: &Named,
+    texts: Vec<String>,
+    action: BatchAction,
+) -> Result<(), Problem> {
+    if let BatchAction::Extend { lease_ms: Some(ms) } = action {
+        number("lease_ms", ms, LEASE_MS)?;
+    }
+    require_level(app, BATCH_CONTROL_LEVEL).await?;
+    let (subscription, receipts) = parse_receipts(app, named, &texts).await?;
+    let changed = app
+        .node
+        .act_on_batches(&subscription, &receipts, action)
+        .await;
+    let others = receipts
+        .iter()
+        .zip(texts)
+        .filter(|(it, _)| !changed.contains(it));
+    let expired: Vec<_> = others.map(|(_, text)| text).collect();
+    if expired.is_empty() {
+        return Ok(());
+    }
+    let detail = "The batches in \"receipts\" have ended, or their node does not respond. They can still be \
+                  acknowledged. The request took effect for any other receipts.";
     Err(Problem::new(kind::EXPIRED, detail).with_receipts(expired))
 }
 
@@ -256,8 +287,8 @@ fn check_name(named: &Named) -> Result<(), Problem> {
         .map_err(|reason| Problem::bad_request(format!("A subscription's name {reason}.")))
 }
 
-async fn require_level(app: &App) -> Result<(), Problem> {
-    let checked = app.node.require_level(SUBSCRIPTIONS_LEVEL).await;
+pub async fn require_level(app: &App, level: u32) -> Result<(), Problem> {
+    let checked = app.node.require_level(level).await;
     checked.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
 }
 

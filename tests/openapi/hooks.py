@@ -164,7 +164,7 @@ def before_call(context, case, kwargs):
         path = with_subscription(case, url, path)
         if operation_id(case).startswith("pull"):
             shorten_wait(request)
-        if operation_id(case).startswith(("ack", "nack")):
+        if operation_id(case).startswith(("ack", "nack", "extend", "isolate", "skip")):
             replace_receipts(request, origin_of(url), path)
         if operation_id(case) in ("deleteUser", "getUserDeletion"):
             # The other operations need their users and messages.
@@ -248,7 +248,7 @@ def replace_receipts(request, origin, path):
 
 @cache
 def receipts_for(origin, path):
-    """Pulls the batch of a new channel, or an earlier one. Repeated acks and nacks succeed."""
+    """Pulls the batch of a new channel, or an earlier one. Each action can be repeated."""
     assert cluster.post(f"{origin}{SERVER}/channels", name="events").ok
     pull = cluster.post(f"{origin}{path.rpartition('/')[0]}/pull", wait_ms=30_000, lease_ms=3_600_000)
     assert pull.ok, pull.text
@@ -336,7 +336,7 @@ def after_call(context, case, response):
             minted.add(response.json().get("id"))
         if operation_id(case) in SPARES and case.method != "PATCH":
             spare.cache_clear()
-        if operation_id(case) in ("pauseJob", "completeJob", "failJob"):
+        if operation_id(case) in ("pauseJob", "releaseJob", "completeJob", "failJob"):
             held_job.cache_clear()
         if operation_id(case).startswith("claim") and is_json:
             command.cache_clear()

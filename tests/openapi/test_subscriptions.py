@@ -72,3 +72,14 @@ def test_a_pushed_request_fits(server, receiver):
     headers, body = receiver.requests.get(timeout=WAIT_S_MAX)
     assert misfits(body, PUSH["requestBody"]["content"][headers["Content-Type"]]["schema"]) == []
     assert [it["name"] for it in PUSH["parameters"] if it["name"] not in headers] == []
+
+
+def test_a_failing_batch_fits(server):
+    subscription = f"{server}/subscriptions/failing"
+    call("PUT", subscription)
+    call("POST", f"{server}/channels", name="general")
+    deadline = time.monotonic() + WAIT_S_MAX
+    while "failing" not in fitting(call("GET", subscription), "SubscriptionWithLag"):
+        assert time.monotonic() < deadline
+        for batch in call("POST", f"{subscription}/pull", wait_ms=1000)["batches"]:
+            call("POST", f"{subscription}/nack", receipts=[batch["receipt"]], delay_ms=0)

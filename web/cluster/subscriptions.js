@@ -22,7 +22,9 @@ import { confirmDeletion, formDialog } from "../ui/prompt.js";
  * @property {number} oldest_pending_ms
  * @property {boolean} complete
  * @property {string} [last_error]
+ * @property {FailingBatch[]} [failing]
  */
+/** @typedef {{server: string, channel: string, pos: string, events: number, attempts: number, receipt: string}} FailingBatch */
 
 /** Each reading of the lag asks all nodes. */
 const REFRESH_MS = 3_000;
@@ -82,15 +84,43 @@ export function openSubscriptionsDialog(client, server) {
     });
   }
 
+  /**
+   * @param {string} name
+   * @param {FailingBatch} batch
+   */
+  function failingView(name, { server, channel, pos, events, attempts, receipt }) {
+    const subject = events === 1 ? `The event at position ${pos}` : `A batch of ${events} events`;
+    const [verb, title, consequence] =
+      events === 1
+        ? ["Skip", "Skip this event?", "Its backend never gets it, and continues with the next. The message is kept."]
+        : ["Isolate", "Find the failing event?", "The batch is halved after each failure. Each half has a new id."];
+    const ask = () => {
+      focusTitle();
+      const body = () => html`<p class="muted">${consequence}</p>`;
+      formDialog({ title, verb, body, tone: events === 1 ? "danger" : "primary" }, async (_, signal) => {
+        await client.request(`${path}/${name}/${verb.toLowerCase()}`, { body: { receipts: [receipt] }, signal });
+        await reload();
+      });
+    };
+    return html`
+      <p class="notice warn">
+        <span class="grow">
+          ${subject} in <a href="#/chat/${server}/${channel}" target="_blank">this channel</a> has failed ${attempts} times.
+        </span>
+        <button type="button" @click=${ask}>${verb}…</button>
+      </p>`;
+  }
+
   /** @param {Subscription} subscription */
   function row(subscription) {
-    const { name, last_error } = subscription;
+    const { name, last_error, failing = [] } = subscription;
     return html`
       <li class="row">
         <div class="grow">
           <p class="row wrap"><strong class="clip" title=${name}>${name}</strong>${lagView(subscription)}</p>
           <p><small>${describe(subscription)}</small></p>
           ${last_error ? html`<p class="notice bad"><span class="grow">Push fails: ${last_error}</span></p>` : nothing}
+          ${failing.map((batch) => failingView(name, batch))}
         </div>
         ${iconButton("trash", `Delete ${name}`, () => remove(name))}
       </li>`;

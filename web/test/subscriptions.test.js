@@ -18,7 +18,7 @@ before(async () => {
   process.env.INDEXER_SECRET = "a secret of the endpoint that always fails";
   await once(indexer.listen(0, "127.0.0.1"), "listening");
   const url = `http://127.0.0.1:${indexer.address().port}/`;
-  const endpoint = `[[endpoint]]\nname = 'indexer'\nurl = '${url}'\nsecret_env = 'INDEXER_SECRET'\n`;
+  const endpoint = `[[endpoint]]\nname = 'indexer'\nurl = '${url}'\nsecret_env = 'INDEXER_SECRET'\nbackoff_ms = 20\n`;
   cluster = await startCluster({ size: 1, tokens: true, config: endpoint + WEB_SECTION });
 });
 after(() => Promise.all([browser?.close(), cluster?.stop(), indexer.close()]));
@@ -68,8 +68,9 @@ test("a server's manager adds a subscription, watches its lag, and deletes it", 
   });
 });
 
-test("the cluster view shows why a push fails", async () => {
-  await cluster.post(await cluster.channel(), "undeliverable");
+test("the cluster view shows why a push fails, and isolates and skips an event", async () => {
+  const channel = await cluster.channel();
+  await cluster.post(channel, "undeliverable");
   await browse(browser, cluster.urls[0], async (page) => {
     const [list, form] = [dialog(page, "Subscriptions"), dialog(page, "Add a subscription")];
     await signIn(page, cluster.token("ada", { allow: ["manage"] }));
@@ -85,6 +86,14 @@ test("the cluster view shows why a push fails", async () => {
     await click(form, "Add");
     await see(list, "Pushed to indexer");
     await see(list, /Push fails: .*503/);
+    const failing = list.locator(".notice", { has: page.locator(`a[href$="${channel.id}"]`) });
+    await see(failing, "A batch of 2 events");
     await inspect(page, "subscriptions");
+    await click(failing, "Isolate…");
+    await click(dialog(page, "Find the failing event?"), "Isolate");
+    await see(failing, "The event at position 0");
+    await click(failing, "Skip…");
+    await click(dialog(page, "Skip this event?"), "Skip");
+    await see(failing, "The event at position 1");
   });
 });

@@ -22,7 +22,7 @@ use crate::subscriptions::Subscription;
 
 /// The wait of one pull. A closed pipe is noticed after it.
 const WAIT_MS: u64 = 1_000;
-/// A reader of the output has to keep up with this many events per lease.
+/// Other workers get the same events if the reader of the output needs longer than a lease for this many.
 const EVENTS_MAX: usize = 200;
 
 #[derive(Deserialize)]
@@ -77,7 +77,7 @@ pub(super) async fn run(
         let ack = post("ack", json!({ "receipts": receipts }));
         match fetch::<IgnoredAny>(nodes, &ack, follows).await {
             Err(error) if error.status() == Some(409) => {
-                note("the output was too slow, so some events will repeat")
+                note("a receipt has expired, so some events will repeat")
             }
             result => result.map(drop)?,
         }

@@ -36,7 +36,7 @@ export class Receipts {
   }
 
   /**
-   * Retries until the lease ends.
+   * Retries until `expiresAt`.
    * @param {string} receipt
    * @param {Verdict} verdict
    * @returns {Promise<AccordError | undefined>} The error, if it failed. Never rejects.

@@ -4,7 +4,8 @@
 
 /**
  * @typedef {{type: "message", pos: string} & Message
- *   | Change
+ *   | Exclude<Change, {type: "edited" | "appended"}>
+ *   | Extract<Change, {type: "edited" | "appended"}> & {username?: string, agent?: string, message?: string}
  *   | {type: "state", pos: string, set: Record<string, any>, deleted: string[], snapshot?: boolean,
  *       partial?: boolean, updated?: string, versions?: Record<string, string>}
  *   | {type: "channel_created", name: string, private: boolean, direct: boolean, timestamp: number}
@@ -33,6 +34,18 @@
  * @property {number} oldest_pending_ms The age of the oldest such event, or 0.
  * @property {boolean} complete If it is false, both numbers may be too low.
  * @property {string} [last_error] Why a pushed batch still fails.
+ * @property {FailingBatch[]} [failing]
+ */
+
+/**
+ * @typedef {object} FailingBatch A batch that keeps failing, and holds up its channel.
+ * @property {string} server
+ * @property {string} channel
+ * @property {string} after
+ * @property {string} pos
+ * @property {number} events
+ * @property {number} attempts
+ * @property {string} receipt
  */
 
 /**

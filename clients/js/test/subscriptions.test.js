@@ -13,8 +13,10 @@ import {
   Consumer,
   deleteSubscription,
   getSubscription,
+  isolateBatch,
   listSubscriptions,
   putSubscription,
+  skipBatch,
 } from "../subscriptions.js";
 import { becomes } from "./support/clients.js";
 import { startCluster } from "./support/cluster.js";
@@ -190,31 +192,41 @@ test("a batch that is given back delays only its channel", async (t) => {
   await isBehind(consumer, 1);
 });
 
-slow(
-  "a consumer that outlasts its lease reports that, and does not start the pull's other batches",
-  async (t) => {
-    await postInChannels("one", "two");
-    const [slow, other] = [await subscribe(t, { leaseMs: 1_000 }), await subscribe(t)];
-    await isBehind(slow, 2);
-    const batches = slow[Symbol.asyncIterator]();
-    await batches.next();
-    const taken = other[Symbol.asyncIterator]();
-    const { value: first } = await taken.next();
-    await first.ack();
-    const { value: second } = await taken.next();
-    await second.ack();
-    await taken.return();
-    await cluster.post(general, "three");
-    const { value: third } = await batches.next();
-    assert.deepEqual(texts(third.events), ["three"]);
+test("a slow loop renews only its current batch, even if the node refuses that", async () => {
+  const requests = [];
+  const pulls = [["slow", "waiting"], ["next"]];
+  const url = await serve(async (request, response) => {
+    const action = request.url.split("/").at(-1);
+    const { receipts } = JSON.parse(await readText(request));
+    if (action !== "pull") {
+      requests.push(`${action} ${receipts}`);
+      return response.writeHead(action === "extend" ? 404 : 204).end();
+    }
+    const batches = pulls.shift().map((receipt) => ({ receipt, events: [] }));
+    response.writeHead(200, { "content-type": "application/json" }).end(JSON.stringify({ batches }));
+  });
+  const batches = new Consumer(url, { subscription: "sample", leaseMs: 1_500 })[Symbol.asyncIterator]();
+  await batches.next();
+  await until("two renewals", () => requests.length >= 2);
+  assert.equal((await batches.next()).value.receipt, "next");
+  assert.deepEqual([...new Set(requests)], ["extend slow", "ack slow", "nack waiting"]);
+  await batches.return();
+});
 
-    // Another consumer holds the batch now, so its first receipt has expired.
-    const retaken = other[Symbol.asyncIterator]();
-    assert.deepEqual(texts((await retaken.next()).value.events), ["three"]);
-    await assert.rejects(third.ack(), { problem: "/problems/receipt-expired", receipts: [third.receipt] });
-    await Promise.all([batches.return(), retaken.return()]);
-  },
-);
+slow("a batch that keeps failing is reported, and can be skipped", async (t) => {
+  await cluster.post(general, "bad");
+  const consumer = await subscribe(t);
+  for await (const batch of consumer) {
+    await batch.nack({ delayMs: 0 });
+    const { failing } = await getSubscription(consumer, server, "sample");
+    if (!failing) continue;
+    assert.deepEqual([failing[0].channel, failing[0].pos], [general.id, "1"]);
+    await isolateBatch(consumer, server, "sample", failing[0].receipt);
+    await skipBatch(consumer, server, "sample", failing[0].receipt);
+    break;
+  }
+  await isBehind(consumer, 0);
+});
 
 slow("two loops get every message in order, while each node dies", async (t) => {
   const channels = await postInChannels("first", "second", "third");

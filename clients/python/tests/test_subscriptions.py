@@ -1,7 +1,6 @@
 """Durable subscriptions, and the consumers that acknowledge their batches."""
 
 import asyncio
-import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -87,7 +86,9 @@ async def test_each_event_has_its_type(accord, server):
         assert created == ChannelCreated("general", False, False, created.timestamp)
         async with channel.stream() as stream:
             assert (await next_event()).streaming
-        assert await next_event() == Appended("1.1", 1, 0, "", end=True)
+        end = await next_event()
+        assert end == Appended("1.1", 1, 0, "", end=True)
+        assert (end.username, end.message) == ("ada", "")
         edited = await channel.edit(stream.seq, "Hello")
         assert await next_event() == Edited("1.2", 1, "Hello", edited.edited_at)
         await channel.react(1, "up")
@@ -157,21 +158,38 @@ async def test_a_batch_that_is_given_back_delays_only_its_channel(accord, server
     assert (await accord.get_subscription("all", server=server)).channels_behind > 0
 
 
-async def test_an_expired_lease_causes_a_repeat_and_does_not_end_the_loop(accord, server, caplog):
+async def test_a_slow_loop_renews_its_lease_and_survives_refusals(accord, server, monkeypatch):
     [channel] = await post(accord, server, "slow")
-    async with consume(accord, server, lease_ms=100) as slow, consume(accord, server) as other:
+    write, refused = accord._http.write, asyncio.Queue()
+
+    async def refuse(method, path, body):
+        refused.put_nowait((path.rpartition("/")[2], body["receipts"]))
+        raise NotFoundError("an earlier version", 404)
+
+    async with consume(accord, server, lease_ms=300) as slow, consume(accord, server) as other:
         late = await slow.get()
+        monkeypatch.setattr(accord._http, "write", refuse)
+        assert [await refused.get() for _ in range(2)] == [("extend", [late.receipt])] * 2
         repeat = await other.get()
-        assert texts(repeat) == ["slow"]
-        with pytest.raises(ConflictError):
-            await other.ack(late)
-        # This acknowledgement fails too, in the background.
-        while not any(it.levelno == logging.WARNING for it in caplog.records):
+        while (await refused.get())[0] != "ack":
             with pytest.raises(TimeoutError):
-                await slow.get(timeout=0.05)
+                await slow.get(timeout=0)
+        monkeypatch.setattr(accord._http, "write", write)
         await other.ack(repeat)
         await channel.send("next")
         assert texts(await slow.get()) == ["next"]
+
+
+async def test_a_batch_that_keeps_failing_is_reported_and_can_be_skipped(accord, server):
+    [channel] = await post(accord, server, "bad")
+    await channel.send("good")
+    async with consume(accord, server) as batches:
+        while not (failing := (await accord.get_subscription("all", server=server)).failing):
+            await batches.nack(await batches.get(), 0)
+        assert [(it.channel, it.pos, it.events) for it in failing] == [(channel.id, "1", 1)]
+        await accord.isolate_batch("all", failing[0].receipt, server=server)
+        await accord.skip_batch("all", failing[0].receipt, server=server)
+        assert texts(await batches.get()) == ["good"]
 
 
 @pytest.mark.slow

@@ -40,14 +40,15 @@ impl PushEndpoints {
     pub fn start(configs: &[PushConfig]) -> Result<PushEndpoints, PushEndpointError> {
         let mut client = None;
         let start = |config: &PushConfig| {
-            let secret = config
-                .webhook
-                .secret
-                .read()
-                .map_err(|source| PushEndpointError {
-                    endpoint: config.name.clone(),
-                    source,
-                })?;
+            let secret =
+                config
+                    .webhook
+                    .secret
+                    .read_signing()
+                    .map_err(|source| PushEndpointError {
+                        endpoint: config.name.clone(),
+                        source,
+                    })?;
             let endpoint = PushEndpoint {
                 config: config.clone(),
                 slots: Pool::new(config.concurrency),

@@ -20,8 +20,9 @@ use sha2::Sha256;
 /// The prefix of a Standard Webhooks secret. The rest is the key in base64.
 const SECRET_PREFIX: &str = "whsec_";
 
-/// Returns the value of `Accord-Signature`.
-pub fn header(secret: &str, unix_s: u64, body: &[u8]) -> String {
+/// Returns the value of `Accord-Signature`. Its receivers expect one signature, so only the first line of `secrets` signs.
+pub fn header(secrets: &str, unix_s: u64, body: &[u8]) -> String {
+    let secret = secrets.lines().next().unwrap_or_default();
     let mut text = format!("t={unix_s},v1=");
     for byte in mac(secret.as_bytes(), &format!("{unix_s}."), body) {
         write!(text, "{byte:02x}").expect("writing to a String cannot fail");
@@ -29,9 +30,14 @@ pub fn header(secret: &str, unix_s: u64, body: &[u8]) -> String {
     text
 }
 
-/// Returns the value of `webhook-signature`. A secret that is not in the specification's format is used as
-/// the key directly.
-pub fn standard(secret: &str, id: &str, unix_s: u64, body: &[u8]) -> String {
+/// Returns the value of `webhook-signature`, which has one signature for each line of `secrets`.
+pub fn standard(secrets: &str, id: &str, unix_s: u64, body: &[u8]) -> String {
+    let sign = |secret| standard_signature(secret, id, unix_s, body);
+    Vec::from_iter(secrets.lines().map(sign)).join(" ")
+}
+
+/// A secret that is not in the specification's format is used as the key directly.
+fn standard_signature(secret: &str, id: &str, unix_s: u64, body: &[u8]) -> String {
     let serialized = secret.strip_prefix(SECRET_PREFIX);
     let bare = serialized.map(|text| text.trim_end_matches('='));
     let key = bare.and_then(|text| BASE64_NOPAD.decode(text.as_bytes()).ok());
@@ -77,6 +83,13 @@ mod tests {
         }
         assert_eq!(sign("whsec_YQ"), sign("whsec_YQ=="));
         assert_ne!(sign("whsec_?"), sign("?"));
+    }
+
+    #[test]
+    fn both_secrets_of_a_rotation_sign() {
+        let sign = |secrets| standard(secrets, "id", 1, b"body");
+        assert_eq!(sign("old\nnew"), format!("{} {}", sign("old"), sign("new")));
+        assert_eq!(header("old\nnew", 1, b"body"), header("old", 1, b"body"));
     }
 
     #[test]

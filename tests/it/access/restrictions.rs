@@ -61,6 +61,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("POST C/signal", r#"{"data":1}"#, "username"),
     ("DELETE C/jobs/{job}", "{}", ""),
     ("POST C/jobs/{job}/heartbeat", "{}", "~username"),
+    ("POST C/jobs/{job}/release", "{}", "~username"),
     ("POST C/jobs/{job}/append", r#"{"index":0,"text":"new"}"#, "~username"),
     ("POST C/jobs/{job}/wait", r#"{"until":1}"#, "~username"),
     ("POST C/jobs/{job}/complete", "{}", "~username"),
@@ -74,11 +75,17 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("POST /api/subscriptions/{name}/pull", "{}", "~username"),
     ("POST /api/subscriptions/{name}/ack", r#"{"receipts":[]}"#, "~username"),
     ("POST /api/subscriptions/{name}/nack", r#"{"receipts":[]}"#, "~username"),
+    ("POST /api/subscriptions/{name}/extend", r#"{"receipts":[]}"#, "~username"),
+    ("POST /api/subscriptions/{name}/isolate", r#"{"receipts":[]}"#, "~username"),
+    ("POST /api/subscriptions/{name}/skip", r#"{"receipts":[]}"#, "~username"),
     ("PUT S/subscriptions/{name}", "{}", "direct ~username"),
     ("DELETE S/subscriptions/{name}", "{}", "~username"),
     ("POST S/subscriptions/{name}/pull", "{}", "~username"),
     ("POST S/subscriptions/{name}/ack", r#"{"receipts":[]}"#, "~username"),
     ("POST S/subscriptions/{name}/nack", r#"{"receipts":[]}"#, "~username"),
+    ("POST S/subscriptions/{name}/extend", r#"{"receipts":[]}"#, "~username"),
+    ("POST S/subscriptions/{name}/isolate", r#"{"receipts":[]}"#, "~username"),
+    ("POST S/subscriptions/{name}/skip", r#"{"receipts":[]}"#, "~username"),
     ("DELETE C/scheduled/{scheduled}", "{}", ""),
     ("PUT /api/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
     ("PUT S/grants/{user}", r#"{"allow":["write"]}"#, "allow"),
@@ -111,7 +118,7 @@ const FRAMES: &[(&str, &str)] = &[
 const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api base began cluster_id data delete end entries groups id index \
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
     Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
-    system_prompt triggers until usage wait_ms \
+    system_prompt triggers until usage wait_ms attempts_max backoff_max_ms detail for_ms key retry_after_ms serial steps truncated \
     delay_ms endpoint events_max from receipts types external_id code mentions muted marked_unread skip_unreadable";
 /// The limits that only one route knows. Released programs may send these names to others, which ignore them.
 const OWN_LIMITS: [&str; 3] = ["expires_at", "uses_max", "former_users"];

@@ -1,6 +1,7 @@
 //! Durable subscriptions: what a worker receives, and what its requests change.
 
 mod command_line;
+mod failing;
 mod failover;
 mod push;
 
@@ -107,6 +108,11 @@ impl Worker {
             }
         });
         found.await.unwrap()
+    }
+
+    /// Returns the batch that is reported as failing, or null.
+    pub async fn failing(&self) -> Value {
+        self.ok("GET", "", Value::Null).await["failing"][0].clone()
     }
 
     /// Acknowledges batches until nothing is behind, and returns a summary of each channel's events.
@@ -232,6 +238,31 @@ fn a_worker_gets_every_kind_of_event_through_any_node() {
 }
 
 #[test]
+fn an_edit_and_the_end_of_a_stream_have_the_author_and_the_whole_text() {
+    run(120, async {
+        let cluster = own_cluster(3).await;
+        let room = room(&cluster.api(1)).await;
+        let stream = json!({ "message": "a", "streaming": true });
+        room.post_with(stream).await;
+        let end = json!({ "index": 0, "text": "b", "end": true });
+        room.send("POST", "/messages/1/append", end).await;
+        room.post(&["tpyo"]).await;
+        room.edit(2, "typo").await;
+        for node in cluster.ids() {
+            let definition = json!({ "from": "start", "types": ["appended", "edited"] });
+            let path = format!("/api/subscriptions/{node}");
+            let worker = Worker::create(&cluster.api(node), &path, definition).await;
+            let batch = worker.pull(json!({})).await.remove(0);
+            assert_eq!(summary(&batch), ["appended ab b", "edited typo"]);
+            assert_eq!(
+                [0, 1].map(|at| &batch["events"][at]["username"]),
+                ["ann"; 2]
+            );
+        }
+    });
+}
+
+#[test]
 fn one_batch_per_channel_is_out_and_a_failing_one_delays_no_other() {
     run(120, async {
         let cluster = own_cluster(1).await;
@@ -256,13 +287,14 @@ fn one_batch_per_channel_is_out_and_a_failing_one_delays_no_other() {
         good.post(&["fine"]).await;
         let fine = worker.pull(json!({})).await;
         let response = worker
-            .send("POST", "/ack", receipts(&[&fine[..], &expired].concat()))
+            .send("POST", "/extend", receipts(&[&fine[..], &expired].concat()))
             .await;
         assert_problem(&response, 409);
         assert_eq!(
             response.json::<Value>().unwrap()["receipts"],
             receipts(&expired)["receipts"]
         );
+        worker.ack(&fine).await;
         worker.wait_behind(1).await;
 
         let mut nack = receipts(&held);
@@ -275,13 +307,13 @@ fn one_batch_per_channel_is_out_and_a_failing_one_delays_no_other() {
             worker.ack(batches).await;
         }
         let rest = worker.drain().await;
-        assert_eq!(rest[&bad.channel.channel], ["message 3"]);
+        assert_eq!(rest[&bad.channel.channel], ["message 2", "message 3"]);
         assert_eq!(rest[&good.channel.channel], ["message next"]);
     });
 }
 
 #[test]
-fn repeated_and_expired_acknowledgements_write_nothing() {
+fn repeated_and_superseded_acknowledgements_write_nothing() {
     run(120, async {
         let cluster = own_cluster(1).await;
         let room = room(&cluster.api(1)).await;
@@ -289,7 +321,7 @@ fn repeated_and_expired_acknowledgements_write_nothing() {
         let worker = Worker::create(
             &room.api,
             "/api/subscriptions/w",
-            json!({ "from": "start" }),
+            json!({ "from": "start", "types": ["message"] }),
         )
         .await;
         let expired = worker.pull(json!({ "lease_ms": 100 })).await;
@@ -312,8 +344,7 @@ fn repeated_and_expired_acknowledgements_write_nothing() {
                 .last
         };
         let before = entries().await;
-        worker.ack(&[&held[..], &returned].concat()).await;
-        (worker.refused(("POST", "/ack"), receipts(&expired), 409, "receipt-expired")).await;
+        worker.ack(&[&held[..], &returned, &expired].concat()).await;
         assert_eq!(entries().await, before);
         worker.wait_behind(0).await;
     });
@@ -450,7 +481,7 @@ fn bad_requests_name_their_cause_and_change_nothing() {
                 .refused(("POST", "/pull"), json!({ field: value }), 400, field)
                 .await;
         }
-        for action in ["/ack", "/nack"] {
+        for action in ["/ack", "/nack", "/extend", "/isolate", "/skip"] {
             worker
                 .refused(
                     ("POST", action),

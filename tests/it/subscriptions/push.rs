@@ -1,5 +1,7 @@
 //! Subscriptions that push their batches to an endpoint.
 
+use std::time::{Duration, Instant};
+
 use accord_jepsen::{ClusterOptions, wait_until};
 use serde_json::{Value, json};
 
@@ -33,6 +35,7 @@ fn a_batch_is_pushed_until_its_endpoint_accepts_it() {
         let first = stage.call().await;
         assert_eq!(first.json()["subscription"], "w");
         assert_eq!(summary(&first.json()["batches"][0]), ["message poison"]);
+        bad.post(&["later"]).await;
         let (key, body) = (first.key.clone(), first.respond(400, "no").await);
         let second = stage.call().await;
         assert_eq!((&second.key, &second.body), (&key, &body));
@@ -45,12 +48,15 @@ fn a_batch_is_pushed_until_its_endpoint_accepts_it() {
         other.respond(204, "").await;
         worker.wait_behind(1).await;
 
-        // The next leader pushes what the dead one had in flight.
+        // The next leader pushes what the dead one had in flight, without the text that was deleted meanwhile.
+        bad.delete(1).await;
         let leader = bad.api.leader_of(&bad.channel, SOON).await.unwrap();
         stage.cluster.kill(leader).unwrap();
         let third = stage.call().await;
         assert_eq!(third.key, key);
+        assert_eq!(summary(&third.json()["batches"][0]), ["message"]);
         third.respond(200, "ok").await;
+        assert!(stage.call().await.respond(200, "").await.contains("later"));
         stage.cluster.start_node(leader).unwrap();
         stage.cluster.wait_all_ready().await.unwrap();
         let lag = worker
@@ -58,6 +64,33 @@ fn a_batch_is_pushed_until_its_endpoint_accepts_it() {
             .wait_behind(0)
             .await;
         assert_eq!(lag["last_error"], Value::Null);
+    });
+}
+
+#[test]
+fn retry_after_pauses_the_other_channels_too() {
+    run(120, async {
+        let stage = Stage::new(1, "").await;
+        let (first, other) = (stage.room().await, stage.room().await);
+        let definition = json!({ "endpoint": "sink", "types": ["message"] });
+        let worker = Worker::create(&first.api, PATH, definition).await;
+        first.post(&["1"]).await;
+        let (mut call, began) = (stage.call().await, Instant::now());
+        call.write("HTTP/1.1 429 X\r\nretry-after: 2\r\ncontent-length: 0\r\n\r\n")
+            .await;
+        let failed = wait_until("the error", SOON, || async {
+            let lag = worker.ok("GET", "", Value::Null).await;
+            lag["last_error"]
+                .is_string()
+                .then_some(())
+                .ok_or(lag.to_string())
+        });
+        failed.await.unwrap();
+        other.post(&["2"]).await;
+        for _ in 0..2 {
+            stage.call().await.respond(204, "").await;
+            assert!(began.elapsed() >= Duration::from_secs(2));
+        }
     });
 }
 

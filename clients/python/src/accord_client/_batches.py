@@ -25,6 +25,19 @@ EventType: TypeAlias = Literal[
 
 
 @dataclass(frozen=True, slots=True)
+class FailingBatch(Model):
+    """A batch that keeps failing, and holds up its channel. `events` is their number."""
+
+    server: str
+    channel: str
+    after: str
+    pos: str
+    events: int
+    attempts: int
+    receipt: str
+
+
+@dataclass(frozen=True, slots=True)
 class SubscriptionInfo(Model):
     """A durable subscription. The result of `set_subscription` has no lag.
 
@@ -43,6 +56,7 @@ class SubscriptionInfo(Model):
     oldest_pending_ms: int | None = None
     complete: bool = False
     last_error: str | None = None
+    failing: tuple[FailingBatch, ...] = ()
 
     @classmethod
     def from_json(cls, data: Json) -> Self:
@@ -50,6 +64,8 @@ class SubscriptionInfo(Model):
 
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:
+        if name == "failing":
+            return tuple(map(FailingBatch.from_json, value))
         return tuple(value) if isinstance(value, list) else value
 
 

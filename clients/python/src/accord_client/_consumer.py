@@ -22,6 +22,8 @@ from ._reader import AsyncReader, LoopBound
 LEASE_MS_DEFAULT = 30_000
 # Long enough to leave a frozen node. Batches that are not settled by then are sent again.
 _CLOSE_S_MAX = 10.0
+# A handler that hangs loses its batch after this time.
+_RENEWAL_S_MAX = 3600.0
 
 
 class AsyncConsumer(AsyncReader[Batch], LoopBound):
@@ -35,11 +37,12 @@ class AsyncConsumer(AsyncReader[Batch], LoopBound):
         self._poll = LongPoll(http, f"{path}/pull", body)
         self._lease_s = lease_ms / 1000
         self._unread = deque[Batch]()
-        # A batch is returned only until this time, so that its handler gets half of the lease.
+        # A batch is returned only until this time, because only the current one is renewed.
         self._fresh_until = 0.0
         self._current: Batch | None = None
         self._handled: list[Batch] = []
         self._pulling: asyncio.Task[None] | None = None
+        self._renewing: asyncio.Task[None] | None = None
         self._settling: set[asyncio.Task[None]] = set()
         self._is_acking = False
         self._is_reading = False
@@ -70,7 +73,7 @@ class AsyncConsumer(AsyncReader[Batch], LoopBound):
             self._is_reading = False
 
     async def ack(self, batch: Batch) -> None:
-        """Acknowledges a batch now. Raises ConflictError if its lease has expired."""
+        """Acknowledges a batch now. Raises ConflictError if its era has ended."""
         await self._settle_now("ack", batch, None)
 
     async def nack(self, batch: Batch, delay_ms: int | None = None) -> None:
@@ -94,7 +97,7 @@ class AsyncConsumer(AsyncReader[Batch], LoopBound):
                 await asyncio.wait(self._settling, timeout=_CLOSE_S_MAX)
         finally:
             self._http.on_close.discard(self._close)
-            tasks = [*self._settling, *filter(None, [self._pulling])]
+            tasks = [*self._settling, *filter(None, [self._pulling, self._renewing])]
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -113,12 +116,25 @@ class AsyncConsumer(AsyncReader[Batch], LoopBound):
         raise ClosedError("the consumer has stopped")
 
     async def _pull(self) -> None:
+        if self._renewing:
+            self._renewing.cancel()
         if self._settling:
             await asyncio.wait(self._settling)
         with needs_route("subscriptions"):
             response = await self._poll.send()
         self._unread.extend(Batch.from_json(it) for it in parse_json(response)["batches"])
         self._fresh_until = time.monotonic() + self._lease_s / 2
+        self._renewing = asyncio.create_task(self._renew())
+
+    async def _renew(self) -> None:
+        """Renews the current batch. Other consumers can take those that wait behind a slow one."""
+        end = time.monotonic() + _RENEWAL_S_MAX
+        while (self._current or self._unread) and time.monotonic() < end:
+            await asyncio.sleep(self._lease_s / 3)
+            if self._current:
+                # A failure only causes a repeat, and an earlier version lacks the route.
+                with suppress(AccordError):
+                    await self._settle("extend", [self._current], None)
 
     def _cancel_pull(self) -> None:
         if self._pulling:

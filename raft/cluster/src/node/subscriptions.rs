@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use accord_machine::CLOCK_ERROR_MS;
 use accord_machine::channel::Acknowledge;
 use accord_machine::directory;
 use accord_machine::directory::AcknowledgeDeletion;
@@ -21,6 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
+use crate::api::BatchAction;
 use crate::api::Channel;
 use crate::api::Consistency;
 use crate::api::EventBatch;
@@ -35,6 +35,7 @@ use crate::api::SubscriptionStats;
 use crate::api::Topic;
 use crate::api::WriteError;
 use crate::api::storage_error;
+use crate::controllers::subscriptions::control;
 use crate::controllers::subscriptions::eras;
 use crate::controllers::subscriptions::lag;
 use crate::controllers::subscriptions::take;
@@ -178,23 +179,21 @@ impl Node {
         async move { take::lease(&groups, &subscription, pull, picked).await }
     }
 
-    /// Commits the acknowledgement of a batch. Repeating it is safe, and that of a deleted channel succeeds.
+    /// Commits the acknowledgement of a batch, even after its lease. Repeating it is safe, and that of
+    /// a deleted channel succeeds.
     ///
     /// It writes only to advance a cursor or to end a lease, so a worker cannot cause more writes than it has received batches.
     ///
     /// # Errors
-    /// `Expired` if the lease or the era has ended before, or a [`WriteError`].
+    /// `Expired` if the era has ended, or a [`WriteError`].
     pub async fn acknowledge(
         &self,
         subscription: &Subscription,
         receipt: Receipt,
     ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
         let (groups, id) = (self.groups(), GroupId(receipt.group));
-        let is_expired = self.has_expired(subscription, receipt).await;
         let Some(cursor) = receipt.cursor else {
-            return self
-                .acknowledge_deletion(subscription, id, is_expired)
-                .await;
+            return self.acknowledge_deletion(subscription, receipt).await;
         };
         let find = || directory::channel_of_group(&self.ctx().directory_rows(), id.0);
         if matches!(find(), Ok(None)) {
@@ -207,7 +206,7 @@ impl Node {
                 .await;
             return Err(EXPIRED);
         }
-        let operation = take::acknowledgement(subscription, cursor, receipt.lease, is_expired);
+        let operation = take::acknowledgement(subscription, cursor, receipt.lease);
         let result = match find().map_err(|_| WriteError::NoLeader)? {
             Some(channel) => (self.advance_cursor(&Arc::new(channel), &operation, receipt)).await,
             None => Err(WriteError::Deleted.into()),
@@ -252,6 +251,16 @@ impl Node {
         join_all(by_node.into_iter().map(send)).await;
     }
 
+    /// Changes batches that were handed out, and returns the receipts of those that were still current.
+    pub async fn act_on_batches(
+        &self,
+        subscription: &Subscription,
+        receipts: &[Receipt],
+        action: BatchAction,
+    ) -> Vec<Receipt> {
+        control::act(self.groups(), subscription.id, receipts, action).await
+    }
+
     /// Returns the lag of subscriptions of one scope, in their order. It covers the channels in this node's copy of the
     /// directory.
     ///
@@ -285,20 +294,17 @@ impl Node {
         operation: &Acknowledge,
         receipt: Receipt,
     ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
-        // A stale read can only miss a repeat, which then costs a write. A refusal needs the current cursor.
-        let consistency = match operation.is_expired {
-            true => Consistency::Linearizable,
-            false => Consistency::Stale,
-        };
-        let checked = self.agenda(channel, consistency, AgendaQuery::IsStored(*operation));
+        // A stale read can only miss a repeat, which then costs a write.
+        let checked = self.agenda(
+            channel,
+            Consistency::Stale,
+            AgendaQuery::IsStored(*operation),
+        );
         let is_stored = match checked.await {
             Ok(QueryResult::Checked(is_stored)) => is_stored,
             Err(ReadError::NotFound) => return Err(WriteError::Deleted.into()),
             Ok(_) | Err(_) => return Err(WriteError::NoLeader.into()),
         };
-        if operation.is_expired {
-            return is_stored.then_some(()).ok_or(EXPIRED);
-        }
         match is_stored && !self.is_leased(operation.subscription, receipt).await {
             true => Ok(()),
             false => self.execute(channel, operation).await,
@@ -308,32 +314,28 @@ impl Node {
     async fn acknowledge_deletion(
         &self,
         subscription: &Subscription,
-        id: GroupId,
-        is_expired: bool,
+        receipt: Receipt,
     ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
         let directory = self.groups().directory();
         let replica = directory.caught_up(Consistency::Linearizable).await;
         let rows = &replica.map_err(|_| WriteError::NoLeader)?.rows;
-        let found = subscriptions::deleted_channel(rows, subscription, id.0);
+        let found = subscriptions::deleted_channel(rows, subscription, receipt.group);
         let operation = AcknowledgeDeletion {
             server: subscription.server,
             subscription: subscription.id,
-            group: id.0,
-            is_expired,
+            group: receipt.group,
+            is_expired: false,
         };
         match found.map_err(|_| WriteError::NoLeader)? {
             None => Ok(()),
-            Some(_) if is_expired => Err(EXPIRED),
+            // This receipt has no era. After a restore, a later deletion can have the same group.
+            Some(it)
+                if receipt.expires_ms < it.deleted_ms.min(self.now_ms())
+                    && !self.is_leased(subscription.id, receipt).await =>
+            {
+                Err(EXPIRED)
+            }
             Some(_) => self.execute_in(&directory, &operation).await,
-        }
-    }
-
-    /// The deadline is by the clock of the receipt's node, so that node decides if this one's clock may be ahead.
-    async fn has_expired(&self, subscription: &Subscription, receipt: Receipt) -> bool {
-        let late_ms = self.now_ms().saturating_sub(receipt.expires_ms);
-        match receipt.node != self.id() && (1..=CLOCK_ERROR_MS).contains(&late_ms) {
-            true => !self.is_leased(subscription.id, receipt).await,
-            false => late_ms > 0,
         }
     }
 

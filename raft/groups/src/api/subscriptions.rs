@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use accord_machine::Committed;
 use accord_machine::Pos;
+use accord_machine::Text;
 use accord_machine::directory::subscriptions::SubscriptionId;
 use accord_machine::directory::visibility::Visibility;
 use accord_transport::NodeId;
@@ -17,6 +18,10 @@ pub use accord_machine::directory::subscriptions::Subscription;
 
 /// The maximum number of batches in one pull.
 pub const BATCHES_MAX: usize = 32;
+/// The feature level from which leases can be extended, failing batches are reported, and changes have a [`ChangeTarget`].
+pub const BATCH_CONTROL_LEVEL: u32 = 12;
+/// The maximum number of failing batches that a subscription reports.
+pub const FAILING_BATCHES_MAX: usize = 20;
 /// The limit on a receipt's bytes, which its text doubles.
 const RECEIPT_BYTES_MAX: usize = 128;
 const CHECKSUM_BYTES: usize = 12;
@@ -40,6 +45,7 @@ pub struct EventBatch {
     /// The number of this delivery by the current leader, from 1.
     pub attempt: u32,
     pub receipt: String,
+    pub fields: EventBatchFields,
     /// A restore or a recovery has replaced the history that earlier batches came from.
     pub is_new_era: bool,
     pub created: Option<CreatedChannel>,
@@ -48,6 +54,24 @@ pub struct EventBatch {
     pub events: Committed,
     /// The time of the channel's deletion. Such a batch has nothing else.
     pub deleted_ms: Option<u64>,
+}
+
+accord_machine::optional_fields! {
+    pub struct EventBatchFields {
+        /// In order of position.
+        [level 12, tag 1] targets: Vec<ChangeTarget>,
+    }
+}
+
+/// The message that an edit or the end of a stream belongs to.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ChangeTarget {
+    /// The position of the change.
+    pub pos: Pos,
+    pub username: Text,
+    pub agent: Option<Text>,
+    /// The whole text, if the change ends a stream.
+    pub text: Option<Text>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -77,6 +101,35 @@ pub struct ReceiptCursor {
     pub pos: Pos,
 }
 
+/// A batch that was handed out, without its events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct SentBatch {
+    pub channel: [u8; 16],
+    pub after: Pos,
+    pub events: usize,
+    pub is_pushed: bool,
+    pub receipt: Receipt,
+}
+
+/// A batch that keeps failing, and gets no smaller by itself.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct FailingBatch {
+    pub server: [u8; 16],
+    pub batch: SentBatch,
+    pub attempts: u32,
+}
+
+/// A change to a batch that was handed out. Nodes exchange it, so add variants at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum BatchAction {
+    /// Renews its lease, by default for the time that its pull asked for.
+    Extend { lease_ms: Option<u64> },
+    /// Halves a pushed batch at its next failure.
+    Halve,
+    /// Halves a pushed batch at every failure, until its range is acknowledged.
+    Isolate,
+}
+
 /// The events that a subscription has not delivered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lag {
@@ -85,6 +138,7 @@ pub struct Lag {
     pub since_ms: Option<u64>,
     /// The reason why a batch that is still not acknowledged has failed.
     pub last_error: Option<String>,
+    pub failing: Vec<FailingBatch>,
     /// Whether every node has answered, and knows all its channels that are behind.
     pub is_complete: bool,
 }
@@ -109,11 +163,36 @@ impl EventBatch {
 
     #[must_use]
     pub fn text_bytes(&self) -> usize {
-        self.events.events().map(|it| it.text_bytes()).sum()
+        let texts = self.fields.targets.iter().filter_map(|it| it.text.as_ref());
+        let events = self.events.events().map(|it| it.text_bytes());
+        events.chain(texts.map(|it| it.len())).sum()
+    }
+
+    /// Returns the position after each event. A gap or a snapshot has none, so it stays with the next event.
+    pub fn boundaries(&self) -> impl Iterator<Item = Pos> {
+        let after = self.events.after;
+        let events = self.events.events().map(|it| it.pos());
+        let creation = self.created.iter().map(move |_| after);
+        creation.chain(events.filter(move |pos| *pos > after))
+    }
+
+    /// Leaves the events after `pos` to the next batch.
+    pub fn truncate(&mut self, pos: Pos) {
+        let events = &mut self.events;
+        assert!(pos >= events.after, "a batch cannot end before it begins");
+        events.through = events.through.min(pos);
+        events.messages.retain(|it| it.seq <= pos.seq);
+        events.changes.retain(|it| it.pos <= pos);
     }
 }
 
 impl Receipt {
+    /// Returns the position at which the batch ends, or 0 for a deleted channel.
+    #[must_use]
+    pub fn pos(&self) -> Pos {
+        self.cursor.map(|it| it.pos).unwrap_or_default()
+    }
+
     /// Returns `None` unless this subscription has issued the text.
     #[must_use]
     pub fn parse(subscription: &SubscriptionId, text: &str) -> Option<Receipt> {

@@ -112,6 +112,30 @@ fn golden() {
 }
 
 #[test]
+fn a_pin_has_golden_bytes_and_replaces_only_the_one_that_it_has_seen() {
+    let pin = |seq, replaces: Option<u64>| {
+        let batch = PinnedBatch {
+            subscription: [0xff; 16],
+            era: 7,
+            pos: Pos::of(seq),
+        };
+        Command::PinBatch(PinBatch {
+            slot: 3,
+            batch,
+            replaces: replaces.map(Pos::of),
+        })
+    };
+    let expected = [&[37, 3][..], &[0xff; 16], &[7, 2, 0, 1, 4, 0]].concat();
+    assert_eq!(codec::encode(&pin(2, Some(4))), expected);
+    let mut channel = Channel::with_posts(5);
+    for (seq, replaces, stored) in [(4, None, 4), (5, None, 4), (2, Some(4), 2)] {
+        assert_eq!(channel.apply(1, &[pin(seq, replaces)]).committed, None);
+        let row = [&[1][..], &[0xff; 16], &[7, stored, 0]].concat();
+        assert_eq!(channel.replicas.rows().state[&vec![0x24, 3]], row);
+    }
+}
+
+#[test]
 fn an_expired_lease_succeeds_only_as_a_repeat() {
     let (mut channel, own) = (Channel::with_posts(5), subscription(1, true));
     let late = |seq, lease| Acknowledge {

@@ -11,9 +11,11 @@ use accord_runtime::pause;
 use accord_storage::GroupSet;
 use accord_transport::NodeId;
 use accord_transport::Rejection;
+use futures_util::future::join;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::control;
 use crate::api::Lag;
 use crate::api::ReadError;
 use crate::api::storage_error;
@@ -57,9 +59,16 @@ pub(crate) async fn of(
             _ => None,
         }
     };
-    let reports = join_all(ctx.nodes().into_iter().map(ask)).await;
+    let failing = join_all(
+        request
+            .1
+            .clone()
+            .into_iter()
+            .map(|id| control::failing(groups, id)),
+    );
+    let (reports, failing) = join(join_all(ctx.nodes().into_iter().map(ask)), failing).await;
     let is_complete = reports.iter().all(|it| matches!(it, Some((true, _))));
-    let lag_of = |index: usize| {
+    let lag_of = |(index, failing): (usize, _)| {
         let (mut all, mut lag) = (GroupSet::default(), Lag::default());
         let parts = reports.iter().flatten().filter_map(|(_, it)| it.get(index));
         for (groups, since_ms, error) in parts {
@@ -70,10 +79,11 @@ pub(crate) async fn of(
         Lag {
             channels: all.len(),
             is_complete,
+            failing,
             ..lag
         }
     };
-    Ok((0..request.1.len()).map(lag_of).collect())
+    Ok(failing.into_iter().enumerate().map(lag_of).collect())
 }
 
 pub(crate) async fn serve(

@@ -4,9 +4,11 @@
 //! queues its channel. `take` turns queued channels into leased batches.
 
 mod compare;
+pub(crate) mod control;
 pub(crate) mod lag;
 pub(crate) mod leading;
 pub(crate) mod sweep;
 pub(crate) mod take;
+mod targets;
 
 pub(crate) use compare::eras;

@@ -13,6 +13,8 @@ use accord_machine::channel;
 use accord_machine::channel::Acknowledge;
 use accord_machine::channel::History;
 use accord_machine::channel::Included;
+use accord_machine::channel::PinBatch;
+use accord_machine::channel::PinnedBatch;
 use accord_machine::channel::Unread;
 use accord_machine::directory::SUBSCRIPTIONS_LEVEL;
 use accord_machine::directory::subscriptions;
@@ -29,6 +31,8 @@ use tokio::time::Instant;
 use tokio::time::timeout_at;
 
 use super::compare;
+use super::targets;
+use crate::api::BATCH_CONTROL_LEVEL;
 use crate::api::BATCHES_MAX;
 use crate::api::Consistency;
 use crate::api::CreatedChannel;
@@ -40,6 +44,7 @@ use crate::api::ReadError;
 use crate::api::Receipt;
 use crate::api::ReceiptCursor;
 use crate::api::Replay;
+use crate::api::SentBatch;
 use crate::api::Subscription;
 use crate::api::storage_error;
 use crate::fair::Permit;
@@ -68,7 +73,7 @@ const FIRST_WAIT: Duration = Duration::from_secs(1);
 const OTHERS_WAIT: Duration = Duration::from_millis(25);
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The lease under which this node acknowledges a batch that has no selected event.
-const SKIP_LEASE: Duration = Duration::from_secs(5);
+const SKIP_LEASE_MS: u64 = 5_000;
 
 /// Takes batches from the receiver's queue.
 pub(crate) struct TakeBatches;
@@ -208,15 +213,7 @@ pub(crate) async fn lease(
     let read = |(ticket, events): (Ticket, usize)| async move {
         let found = match ticket.turn.is_deleted {
             true => read_deletion(groups, subscription, ticket.turn.group).await,
-            false => {
-                Box::pin(read(
-                    groups,
-                    subscription,
-                    ticket.turn.group,
-                    (events, bytes),
-                ))
-                .await
-            }
+            false => Box::pin(read(groups, subscription, ticket.turn, (events, bytes))).await,
         };
         (ticket, found)
     };
@@ -241,15 +238,8 @@ pub(crate) async fn lease(
     }
     groups.backlog.count_batches(batches.len());
     let grant = |(ticket, read): (Ticket, Read)| {
-        let receipt = Receipt {
-            group: ticket.turn.group.0,
-            cursor: read.cursor,
-            node: groups.ctx.node(),
-            lease: ticket.turn.lease,
-            expires_ms: groups.ctx.clocks.now_ms().saturating_add(pull.lease_ms),
-        };
         let attempt = ticket.turn.failures.saturating_add(1);
-        ticket.end(leased(groups, Duration::from_millis(pull.lease_ms), &read));
+        let receipt = begin_lease(groups, subscription, ticket, pull.lease_ms, &read);
         EventBatch {
             receipt: receipt.text(&subscription.id),
             attempt,
@@ -324,9 +314,10 @@ async fn led_replica(group: &GroupHandle) -> Result<Option<Arc<Replica>>, ReadEr
 async fn read(
     groups: &Groups,
     subscription: &Subscription,
-    id: GroupId,
+    turn: Turn,
     (events_max, bytes_max): (usize, usize),
 ) -> Result<Option<Read>, ReadError> {
+    let id = turn.group;
     let group = groups.get(id);
     let replica = match led_replica(&group).await? {
         Some(replica) => replica,
@@ -345,6 +336,22 @@ async fn read(
     if unread.is_empty(head.pos()) {
         return Ok(None);
     }
+    let has_level = groups.witness.has_level(BATCH_CONTROL_LEVEL);
+    let is_pinned = has_level && subscription.selection.endpoint.is_some();
+    let stored = match is_pinned {
+        true => PinnedBatch::of(rows, subscription.slot).map_err(storage_error)?,
+        false => None,
+    };
+    let pinned_at = |pos| PinnedBatch {
+        subscription: subscription.id,
+        era: eras.channel,
+        pos,
+    };
+    let retried = stored.filter(|it| {
+        *it == pinned_at(it.pos) && it.pos >= unread.after && !unread.is_empty(it.pos)
+    });
+    // The messages of a retried range may have grown.
+    let bytes_max = retried.map_or(bytes_max, |_| TEXT_BYTES_MAX);
     let has_gap = |oldest: u64| unread.after.seq + 1 < oldest;
     let replay = Replay {
         // Position 0 stands for the oldest retained message.
@@ -377,7 +384,28 @@ async fn read(
         (batch.events.messages).retain(|_| subscription.wants(EventType::Message));
         (batch.events.changes).retain(|it| subscription.wants(EventType::from(&it.kind)));
     }
+    let halved = turn
+        .events_max
+        .filter(|max| batch.boundaries().count() > *max);
+    let halved = halved.and_then(|max| batch.boundaries().nth(max - 1));
+    if let Some(end) = halved.into_iter().chain(retried.map(|it| it.pos)).min() {
+        batch.truncate(end);
+    }
+    if has_level && !batch.events.changes.is_empty() {
+        let before = batch.text_bytes();
+        let added = targets::add(&mut batch, &replica, bytes_max).await;
+        added.map_err(|error| groups.explain(id, error))?;
+        memory.force_resize(memory.amount() + batch.text_bytes().saturating_sub(before));
+    }
     let pos = batch.events.through;
+    if is_pinned && !batch.is_empty() && stored != Some(pinned_at(pos)) {
+        let operation = PinBatch {
+            slot: subscription.slot,
+            batch: pinned_at(pos),
+            replaces: stored.map(|it| it.pos),
+        };
+        pin(&group, operation).await.ok_or(ReadError::Busy)?;
+    }
     Ok(Some(Read {
         batch,
         cursor: Some(ReceiptCursor {
@@ -389,6 +417,13 @@ async fn read(
             .map(|it| it.max(subscription.created_ms)),
         _memory: Some(memory),
     }))
+}
+
+/// Commits the range of a batch before it is pushed. No quota applies, because that could stall the subscription.
+async fn pin(group: &GroupHandle, operation: PinBatch) -> Option<()> {
+    group.admit().ok()?;
+    let outcome = group.lane().submit(operation.to_command())?;
+    outcome.await.ok()?.result::<PinBatch>()?.ok()
 }
 
 /// Whether the local directory has deleted or changed the subscription. The old selection would skip or reveal events.
@@ -467,8 +502,8 @@ fn batch_of(groups: &Groups, id: GroupId, server: [u8; 16], channel: [u8; 16]) -
 fn skip(groups: &Groups, subscription: &Subscription, ticket: Ticket, read: &Read) {
     let (group, lease) = (groups.get(ticket.turn.group), ticket.turn.lease);
     if let Some(cursor) = read.cursor.filter(|_| group.admit().is_ok()) {
-        ticket.end(leased(groups, SKIP_LEASE, read));
-        let command = acknowledgement(subscription, cursor, lease, false).to_command();
+        begin_lease(groups, subscription, ticket, SKIP_LEASE_MS, read);
+        let command = acknowledgement(subscription, cursor, lease).to_command();
         drop(group.lane().submit(command));
     }
 }
@@ -477,7 +512,6 @@ pub(crate) fn acknowledgement(
     subscription: &Subscription,
     cursor: ReceiptCursor,
     lease: u32,
-    is_expired: bool,
 ) -> Acknowledge {
     Acknowledge {
         slot: subscription.slot,
@@ -486,13 +520,36 @@ pub(crate) fn acknowledgement(
         replaces: cursor.replaces,
         pos: cursor.pos,
         lease,
-        is_expired,
+        is_expired: false,
     }
 }
 
-fn leased(groups: &Groups, length: Duration, read: &Read) -> TurnEnd {
-    TurnEnd::Leased {
-        until: Instant::now() + length,
-        next_since_ms: read.next_ms.unwrap_or_else(|| groups.ctx.clocks.now_ms()),
-    }
+fn begin_lease(
+    groups: &Groups,
+    subscription: &Subscription,
+    ticket: Ticket,
+    lease_ms: u64,
+    read: &Read,
+) -> Receipt {
+    let now_ms = groups.ctx.clocks.now_ms();
+    let receipt = Receipt {
+        group: ticket.turn.group.0,
+        cursor: read.cursor,
+        node: groups.ctx.node(),
+        lease: ticket.turn.lease,
+        expires_ms: now_ms.saturating_add(lease_ms),
+    };
+    let batch = SentBatch {
+        channel: read.batch.channel,
+        after: read.batch.events.after,
+        events: read.batch.boundaries().count().max(1),
+        is_pushed: subscription.selection.endpoint.is_some(),
+        receipt,
+    };
+    ticket.end(TurnEnd::Leased {
+        batch,
+        lease_ms,
+        next_since_ms: read.next_ms.unwrap_or(now_ms),
+    });
+    receipt
 }

@@ -11,6 +11,7 @@
 
 mod queue;
 mod replica;
+mod retries;
 mod sleeping;
 
 use std::collections::BTreeMap;
@@ -31,7 +32,10 @@ use tokio::sync::Notify;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::api::BatchAction;
+use crate::api::FailingBatch;
 use crate::api::Lag;
+use crate::api::Receipt;
 use crate::api::Subscription;
 use crate::api::SubscriptionStats;
 use crate::api::Topic;
@@ -199,6 +203,16 @@ impl Backlog {
         if self.with_queue(&mut lock(&self.state), subscription, fail) == Some(true) {
             self.failed_batches.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Changes a receipt's batch. Returns false if that is not its channel's current one.
+    pub fn act(&self, id: SubscriptionId, receipt: &Receipt, action: BatchAction) -> bool {
+        let act = |queue: &mut Queue| queue.act(receipt, action, Instant::now());
+        self.with_queue(&mut lock(&self.state), id, act) == Some(true)
+    }
+
+    pub fn failing(&self, id: &SubscriptionId) -> Vec<FailingBatch> {
+        (lock(&self.state).queues.get(id)).map_or_else(Vec::new, Queue::failing)
     }
 
     pub fn is_leased(&self, id: &SubscriptionId, group: GroupId, lease: u32) -> bool {

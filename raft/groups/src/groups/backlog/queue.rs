@@ -10,11 +10,20 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::time::Duration;
 
+use accord_machine::Pos;
 use accord_storage::GroupId;
 use accord_storage::GroupSet;
 use tokio::time::Instant;
 
-/// The number of entries, at about 200 bytes each, from which a sleeping channel takes only a bit.
+use super::retries::Retries;
+use super::retries::Retry;
+use crate::api::BatchAction;
+use crate::api::FAILING_BATCHES_MAX;
+use crate::api::FailingBatch;
+use crate::api::Receipt;
+use crate::api::SentBatch;
+
+/// The number of entries, at about 300 bytes each, from which a sleeping channel takes only a bit.
 pub(super) const ENTRIES_MAX: usize = 16_384;
 /// The bounds of the delay before a batch that has failed more than once is sent again.
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -50,6 +59,8 @@ pub struct Turn {
     pub is_deleted: bool,
     /// The number of its deliveries that have failed since the last acknowledgement.
     pub failures: u32,
+    /// The size to which failures have reduced its batches.
+    pub events_max: Option<usize>,
     /// The number of consecutive turns in which it could not be read.
     pub stalls: u32,
     /// Whether this turn only checks that the channel can be read again.
@@ -60,7 +71,8 @@ pub struct Turn {
 pub enum TurnEnd {
     /// A worker has the batch. The events after it begin at `next_since_ms`.
     Leased {
-        until: Instant,
+        batch: SentBatch,
+        lease_ms: u64,
         next_since_ms: u64,
     },
     /// This node has nothing to deliver.
@@ -92,7 +104,9 @@ struct Entry {
     server: [u8; 16],
     since_ms: u64,
     state: State,
-    failures: u32,
+    retries: Retries,
+    /// The length of its last lease.
+    lease_ms: u64,
     stalls: u32,
     /// Whether the channel was added again since its turn began.
     has_news: bool,
@@ -145,7 +159,8 @@ impl Queue {
         match self.entries.get_mut(&group) {
             Some(entry) if is_deleted && !entry.is_deleted => {
                 // The batch that may have been failing is gone.
-                (entry.is_deleted, entry.has_news, entry.failures) = (true, true, 0);
+                (entry.is_deleted, entry.has_news) = (true, true);
+                entry.retries = Retries::default();
                 if entry.state.lease().is_none() {
                     self.make_ready(group, false);
                 }
@@ -157,7 +172,8 @@ impl Queue {
                     server: behind.server,
                     since_ms: behind.since_ms,
                     state: State::Reading { lease: 0 },
-                    failures: 0,
+                    retries: Retries::default(),
+                    lease_ms: 0,
                     stalls: 0,
                     has_news: false,
                     is_deleted,
@@ -192,7 +208,7 @@ impl Queue {
         let (server, groups) = later.chain(&self.ready).next()?;
         let (server, group) = (*server, *groups.values().next()?);
         let entry = self.entries.get_mut(&group)?;
-        if entry.failures > 0 && !is_first {
+        if entry.retries.failures > 0 && !is_first {
             return None;
         }
         (entry.has_news, entry.has_sent_deletion) = (false, entry.is_deleted);
@@ -200,7 +216,8 @@ impl Queue {
             group,
             lease,
             is_deleted: entry.is_deleted,
-            failures: entry.failures,
+            failures: entry.retries.failures,
+            events_max: entry.retries.events_max,
             stalls: entry.stalls,
             is_probe: entry.stalls >= PROBED_STALLS && !entry.has_passed_probe,
         };
@@ -217,9 +234,13 @@ impl Queue {
         };
         match end {
             TurnEnd::Leased {
-                until,
+                batch,
+                lease_ms,
                 next_since_ms,
             } => {
+                let until = now + Duration::from_millis(lease_ms);
+                entry.lease_ms = lease_ms;
+                entry.retries.sent = Some(Box::new(batch));
                 (entry.stalls, entry.has_passed_probe) = (0, false);
                 let state = State::Leased {
                     lease,
@@ -244,20 +265,49 @@ impl Queue {
     }
 
     /// Handles a committed acknowledgement. Another node may have issued its lease.
-    pub(super) fn acknowledge(&mut self, group: GroupId, lease: u32, is_caught_up: bool) {
-        let entry = self.entries.get_mut(&group);
-        let Some(entry) = entry.filter(|it| it.state.lease().is_none_or(|own| own == lease)) else {
+    pub(super) fn acknowledge(&mut self, group: GroupId, lease: u32, pos: Pos, is_caught_up: bool) {
+        let Some(entry) = self.entries.get_mut(&group) else {
             return;
         };
+        entry.retries.acknowledge(pos);
+        self.last_error.take_if(|(failed, _)| *failed == group);
+        // After a late acknowledgement, the next batch still waits for the worker that has the repeat.
+        if entry.state.lease().is_some_and(|own| own != lease) {
+            return;
+        }
         if let State::Leased { next_since_ms, .. } = entry.state {
             entry.since_ms = next_since_ms;
         }
-        entry.failures = 0;
         match is_caught_up && !entry.is_deleted {
             true => self.remove(group),
             false => self.make_ready(group, false),
         }
-        self.last_error.take_if(|(failed, _)| *failed == group);
+    }
+
+    /// Changes a receipt's batch. Returns false if that is not the channel's current one.
+    pub(super) fn act(&mut self, receipt: &Receipt, action: BatchAction, now: Instant) -> bool {
+        let group = GroupId(receipt.group);
+        let Some(entry) = self.entries.get_mut(&group) else {
+            return false;
+        };
+        let mut state = entry.state;
+        match (action, &mut state) {
+            (BatchAction::Extend { lease_ms }, State::Leased { lease, until, .. })
+                if *lease == receipt.lease =>
+            {
+                *until = now + Duration::from_millis(lease_ms.unwrap_or(entry.lease_ms));
+                self.set_state(group, state);
+                true
+            }
+            (BatchAction::Extend { .. }, _) => false,
+            (BatchAction::Halve | BatchAction::Isolate, _) => {
+                let is_current = entry.retries.request(receipt, action);
+                if is_current && matches!(state, State::Delayed { .. }) {
+                    self.make_ready(group, false);
+                }
+                is_current
+            }
+        }
     }
 
     /// Ends a lease without an acknowledgement. Returns false if it is not the channel's current one.
@@ -277,9 +327,12 @@ impl Queue {
             self.make_ready(group, false);
             return true;
         }
-        let usual = entry.failures.checked_sub(1);
+        let Retry::Again(repeats) = entry.retries.fail() else {
+            self.make_ready(group, false);
+            return true;
+        };
+        let usual = repeats.checked_sub(1);
         let delay = delay.or(usual.map(|it| backoff(RETRY_MIN, RETRY_MAX, it)));
-        entry.failures = entry.failures.saturating_add(1);
         match delay.filter(|it| !it.is_zero()) {
             Some(delay) => self.set_state(group, State::Delayed { until: now + delay }),
             None => self.make_ready(group, false),
@@ -359,6 +412,17 @@ impl Queue {
         self.last_error.as_ref().map(|(_, error)| error.as_str())
     }
 
+    pub(super) fn failing(&self) -> Vec<FailingBatch> {
+        let failing = self.entries.values().filter_map(|entry| {
+            Some(FailingBatch {
+                server: entry.server,
+                batch: entry.retries.failing()?,
+                attempts: entry.retries.failures,
+            })
+        });
+        failing.take(FAILING_BATCHES_MAX).collect()
+    }
+
     fn remove(&mut self, group: GroupId) {
         self.set_state(group, State::Reading { lease: 0 });
         self.entries.remove(&group);
@@ -412,6 +476,7 @@ fn backoff(least: Duration, most: Duration, doublings: u32) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use super::super::retries::tests::sent;
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -429,7 +494,8 @@ mod tests {
     fn lease(queue: &mut Queue, number: u32, now: Instant) -> Option<Turn> {
         let turn = queue.begin_turn(number, true)?;
         let end = TurnEnd::Leased {
-            until: now + SECOND,
+            batch: sent(0, 1),
+            lease_ms: 1_000,
             next_since_ms: 500,
         };
         queue.end_turn(turn, end, now);
@@ -453,13 +519,30 @@ mod tests {
         lease(&mut queue, 7, now).unwrap();
         queue.add(behind(1, 1, Kind::Awake));
         queue.dismiss(GroupId(1));
-        queue.acknowledge(GroupId(1), 6, true);
+        queue.acknowledge(GroupId(1), 6, Pos::of(1), true);
         assert_eq!((queue.has_ready(), queue.since_ms()), (false, Some(1)));
-        queue.acknowledge(GroupId(1), 7, false);
+        queue.acknowledge(GroupId(1), 7, Pos::of(1), false);
         assert_eq!((queue.has_ready(), queue.since_ms()), (true, Some(500)));
         lease(&mut queue, 8, now).unwrap();
-        queue.acknowledge(GroupId(1), 8, true);
+        queue.acknowledge(GroupId(1), 8, Pos::of(1), true);
         assert_eq!((queue.len(), queue.next_timer()), (0, None));
+    }
+
+    #[test]
+    fn only_a_running_lease_is_extended() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        let (receipt, extend) = (sent(0, 1).receipt, |lease_ms| BatchAction::Extend {
+            lease_ms,
+        });
+        queue.add(behind(1, 1, Kind::Awake));
+        lease(&mut queue, receipt.lease, now).unwrap();
+        assert!(queue.act(&receipt, extend(Some(5_000)), now));
+        assert_eq!(queue.expire(now + 4 * SECOND), 0);
+        assert!(queue.act(&receipt, extend(None), now + 2 * SECOND));
+        assert_eq!(queue.expire(now + 3 * SECOND), 1);
+        assert!(!queue.act(&receipt, extend(None), now));
+        lease(&mut queue, receipt.lease + 1, now).unwrap();
+        assert!(!queue.act(&receipt, extend(None), now));
     }
 
     #[test]
@@ -503,7 +586,7 @@ mod tests {
         let mut served = Vec::new();
         while let Some(turn) = lease(&mut queue, 1, now) {
             served.push(turn.group.0);
-            queue.acknowledge(turn.group, 1, true);
+            queue.acknowledge(turn.group, 1, Pos::of(1), true);
             for group in queue.refill(256) {
                 queue.add(behind(group.0, 1, Kind::Asleep));
             }
@@ -550,7 +633,7 @@ mod tests {
         lease(&mut queue, 1, now).unwrap();
         queue.add(behind(1, 1, Kind::Deleted));
         assert!(!queue.has_ready());
-        queue.acknowledge(GroupId(1), 1, true);
+        queue.acknowledge(GroupId(1), 1, Pos::of(1), true);
         queue.dismiss(GroupId(1));
         assert!(lease(&mut queue, 2, now).unwrap().is_deleted);
         queue.remove_deleted(GroupId(1));

@@ -129,7 +129,7 @@ impl ReplicaReports {
         let state = &mut *lock(&self.backlog.state);
         for cursor in cursors {
             (self.backlog).with_queue(state, cursor.subscription, |queue| {
-                queue.acknowledge(self.group, cursor.lease, cursor.pos >= head);
+                queue.acknowledge(self.group, cursor.lease, cursor.pos, cursor.pos >= head);
             });
         }
     }

@@ -21,7 +21,7 @@ pub struct Acknowledge {
     pub replaces: Option<u64>,
     pub pos: Pos,
     pub lease: u32,
-    /// Whether the lease has ended by the proposer's clock. Only a repeat succeeds then.
+    /// Whether the lease has ended by the proposer's clock. Only a repeat succeeds then. Only earlier versions set it.
     pub is_expired: bool,
 }
 
