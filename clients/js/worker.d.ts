@@ -8,7 +8,8 @@ declare class PermanentError extends Error {
 declare class RetryLater extends Error {
     /**
      * @param {number} afterMs At most an hour of it counts.
-     * @param {{cause?: unknown}} [options]
+     * @param {{cause?: unknown}} [options] If `cause` is the error of a step, that step runs again. Any other `cause`
+     *   keeps all caught failures.
      */
     constructor(afterMs: number, options?: {
         cause?: unknown;

@@ -39,7 +39,14 @@ describe("the AI SDK's chat", () => {
     const transport = new AccordChatTransport(accord, world.channel.server, id, options);
     const chat = new Chat({ transport, messages: await transport.loadMessages() });
     const shows = (...messages) => becomes(() => summary(chat.messages), messages);
-    return { chat, transport, shows };
+    const receives = async (text) => {
+      const channel = accord.channel(world.channel.server, id);
+      await until(`the message "${text}"`, () =>
+        channel.state.messages.some(({ message }) => message === text),
+      );
+      channel.leave();
+    };
+    return { chat, transport, shows, receives };
   }
 
   for (const reply of ["stream", "message"]) {
@@ -121,6 +128,7 @@ describe("the AI SDK's chat", () => {
       const stale = await tab();
       await say(first, "yes");
       const [regenerating, editing] = [await tab(), await tab()];
+      await stale.receives("yes");
       await say(stale, "stale");
       assert.match(stale.chat.error.message, /already answered/);
       const asking = ["assistant", "", { text: "Refund?", reply: "yes" }, { text: "Close?" }];

@@ -132,19 +132,63 @@ describe("a question", () => {
     assert.match(node.log.at(-1).error, /own key/);
   });
 
-  it("takes the reply in an older worker's checkpoint, unless that may be another's", async () => {
+  it("takes the reply in an older worker's checkpoint only if the posted question is equal", async () => {
     const checkpoint = {
       saved: { '["step","a",0]': { value: 7 } },
       waiting: { key: '["ask","Sure?",0]', attempt: 1 },
     };
-    for (const [ids, text] of Object.entries({ x: "7 yes", xy: "7 re x,re y" })) {
-      const node = new FakeJob({ checkpoint, state: "waiting", attempt: 1, input: { message: "yes" } });
-      await node.finish(async (job) => {
-        const ask = async (id) => (await job.ask("Sure?", { data: { id } })).message;
-        return `${await job.step("a", () => 8)} ${await Promise.all([...ids].map(ask))}`;
-      });
-      assert.equal(node.text, text);
-    }
+    const [x, y] = [..."xy"].map((id) => ({ data: { id } }));
+    const posted = { id: "q", seq: 2, agent: "bot", message: "Sure?", ...x };
+    const input = { seq: 3, message: "yes", reply_to: "q" };
+    for (const [questions, fields, text] of [
+      [[x], {}, "7,yes"],
+      [[x], { input: { seq: 3, message: "yes", thread: 2 } }, "7,yes"],
+      [[y, x], {}, "7,re y,yes"],
+      [[{ ...x, key: "added" }, x], {}, "7,re x,yes"],
+      [[{ key: "added" }, { key: "old" }], { messages: undefined }, "7,re added,re old"],
+      [[y, x], { messages: undefined }, "7,re y,re x"],
+      [[x], { messages: [{ ...posted, message: "Other?" }] }, "7,re x"],
+      [[x], { input: undefined }, "7,"],
+      [[{ key: "added" }], { input: undefined }, "7,re added"],
+    ])
+      for (const isParallel of [false, true]) {
+        const node = new FakeJob({
+          checkpoint,
+          state: "waiting",
+          attempt: 1,
+          input,
+          messages: [posted],
+          ...fields,
+        });
+        await node.finish(async (job) => {
+          const results = [await job.step("a", () => 8)];
+          for (const options of questions) {
+            const asking = job.ask("Sure?", options).then((reply) => reply?.message);
+            results.push(isParallel ? asking : await asking);
+          }
+          return `${await Promise.all(results)}`;
+        });
+        assert.equal(node.text, text);
+      }
+  });
+
+  it("fails the job if it differs in each run, but not if its branch is slow", async (t) => {
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    const clock = setInterval(() => t.mock.timers.tick(10), 1);
+    t.after(() => clearInterval(clock));
+    let at = 0;
+    const changing = (key) => (job) => job.ask("Ok?", { key, data: { at: at++ } }).then(() => "ok");
+    const node = await new FakeJob().finish(changing());
+    assert.deepEqual([node.state, node.questions.length], ["failed", 4]);
+    assert.match(node.log.at(-1).error, /constant key/);
+    assert.equal((await new FakeJob().finish(changing("ok"))).text, "ok");
+
+    const slow = new FakeJob();
+    await slow.finish(async (job) => {
+      const ask = (_, n) => ticks(n < slow.questions.length ? 50 : 0).then(() => job.ask(`${n}?`));
+      await Promise.all(Array.from({ length: 9 }, ask));
+    });
+    assert.deepEqual([slow.state, slow.questions.length], ["done", 9]);
   });
 });
 
@@ -169,6 +213,26 @@ describe("a replay", () => {
     );
     assert.deepEqual([node.text, node.attempt], ["paid", 2]);
     assert.equal(node.log.find(({ action }) => action === "fail").retry_after_ms, 3_600_000);
+  });
+
+  it("runs a step again after a RetryLater without a cause, unless the handler has gone on", async () => {
+    const later = (options) => Promise.reject(new RetryLater(1, options));
+    for (const [end, text] of [
+      [() => later(), "paid"],
+      [() => later({ cause: "busy" }), "handled"],
+      [(job) => job.step("ship", later), "handled"],
+      [(job) => job.step("ship", () => {}).then(later), "handled"],
+      [(job) => job.sleep(1).then(later), "handled"],
+    ]) {
+      const handler = async (job) => {
+        const result = await job
+          .step("pay", () => (job.attempt === 1 ? decline() : "paid"))
+          .catch(() => job.step("handle", () => "handled"));
+        return job.attempt === 1 ? end(job) : result;
+      };
+      for (const each of [handler, (job) => job.step("outer", () => handler(job))])
+        assert.equal((await new FakeJob().finish(each)).text, text, `${end}`);
+    }
   });
 
   it("stops if an error of an unknown class leads to another path", async () => {
@@ -234,7 +298,7 @@ for (const level of [11, 12])
       ]) {
         const { text, log, state } = await new FakeJob({ level, reply }).finish(handler);
         assert.ok(state === "done" && text.length >= lengthMin, `${handler}`);
-        assert.equal(text.replaceAll("€", ""), isCut && level === 11 ? "… (cut off)" : "");
+        assert.equal(text.replaceAll("€", ""), isCut && level === 11 ? " … (cut off)" : "");
         assert.equal(log.at(-1).truncated ?? false, isCut && level === 12);
       }
     });

@@ -83,6 +83,25 @@ describe("a worker", () => {
     return worker;
   }
 
+  it("reads the question that an older worker has posted, to match its reply", async (t) => {
+    const command = await cluster.post(channel, "/bot go");
+    const { lease } = await until("a claim", () =>
+      cluster.request(`/api/servers/${channel.server}/agents/bot/claim`, {}),
+    );
+    const checkpoint = { saved: {}, waiting: { key: '["ask","Sure?",0]', attempt: 1 } };
+    const data = { id: 1 };
+    const response = await fetch(`${cluster.urls[0]}${channel.path}/jobs/${command.id}/wait`, {
+      method: "POST",
+      headers: { "Accord-Lease": lease, "Content-Type": "application/json" },
+      body: JSON.stringify({ message: "Sure?", data, checkpoint }),
+    });
+    assert.ok(response.ok, await response.text());
+    await reply(command, "yes");
+    const token = cluster.token("sample-worker", { allow: ["work", "read"] });
+    work(t, async (job) => (await job.ask("Sure?", { data })).message, { token });
+    assert.equal((await answerOf(command)).message, "yes");
+  });
+
   it("batches text, and never splits a surrogate pair", async (t) => {
     const accord = connect(t, cluster.urls, { token: cluster.token("sample-reader") });
     const changes = [];

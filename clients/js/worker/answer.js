@@ -14,7 +14,7 @@ export const ANSWER_BYTES_MAX = 1_024 * 1_024;
 /** The default limit, for a webhook, or a node that does not tell its own. */
 const MESSAGE_BYTES_MAX = 16_384;
 /** For a node without the field `truncated`. */
-const CUT_MARK = "… (cut off)";
+const CUT_MARK = " … (cut off)";
 
 export class Answer {
   #lease;

@@ -18,9 +18,10 @@ import { byteLength, wellFormed } from "./text.js";
  * @property {string} [text] The text that a step streamed.
  * @property {number} [pieces] The number of further entries that hold the text instead.
  * @property {string} [slot] The key of a question's reply.
+ * @property {number} [misses] Of a wait: the runs in a row, up to its own, that did not pass the newest wait.
  */
 
-/** @typedef {{key: string, attempt: number} & import("./answer.js").AnswerState} Waiting */
+/** @typedef {{key: string, attempt: number, misses?: number} & import("./answer.js").AnswerState} Waiting */
 /** @typedef {{saved?: Record<string, Entry | false>, waiting?: Waiting}} Checkpoint */
 
 // A node's limits on steps.
@@ -29,6 +30,7 @@ const NAME_BYTES_MAX = 1_024;
 const STEPS_MAX = 10_000;
 /** Fits a step even if JSON escapes each character. Splits no surrogate pair. */
 const PIECE = /.{1,40000}/gsu;
+const CALL = /^(.*)\["(step|ask|sleep)"(?:,("(?:[^"\\]|\\.)*"))?,\d+\]$/s;
 const COMMAND = '["command"]';
 
 export class Journal {
@@ -66,7 +68,7 @@ export class Journal {
       if (isStored) this.#entries.set(key, entry);
       else this.set(key, entry);
     }
-    if (waiting) this.set(waiting.key, { value: request.input });
+    if (waiting) this.set(waiting.key, { value: request.input, misses: waiting.misses });
     /** The wait that this run continues, if its attempt is the same. */
     this.waiting = waiting?.attempt === request.attempt ? waiting : undefined;
     /** Whether the results may belong to another text of the command. */
@@ -78,8 +80,9 @@ export class Journal {
     return this.#entries.get(key);
   }
 
-  values() {
-    return [...this.#entries.values()];
+  /** Returns the keys and entries, oldest first. */
+  entries() {
+    return [...this.#entries].sort(([, a], [, b]) => a.order - b.order);
   }
 
   /** @param {string} key */
@@ -191,6 +194,16 @@ export class Journal {
  */
 export function subkey(key, kind, index) {
   return `${key.slice(0, -1)},"${kind}",${index}]`;
+}
+
+/**
+ * Splits the key of a step's or a wait's result. Returns nothing for any other key.
+ * @param {string} key
+ * @returns {{scopeKey: string, kind: string, name?: string} | undefined}
+ */
+export function parseCall(key) {
+  const [, scopeKey, kind, name] = CALL.exec(key) ?? [];
+  return kind ? { scopeKey, kind, name: name && JSON.parse(name) } : undefined;
 }
 
 /**

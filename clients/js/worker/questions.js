@@ -4,8 +4,9 @@
 // data. The reply is stored in a *slot* that is named after the text alone, where older workers look for it. A second
 // entry binds the identity to that slot.
 
-import { digest } from "./journal.js";
+import { digest, parseCall } from "./journal.js";
 
+/** @import { Message } from "../accord.js" */
 /** @import { Scope } from "./scope.js" */
 
 /**
@@ -15,6 +16,7 @@ import { digest } from "./journal.js";
  * @property {string} message
  * @property {string} key Of the entry that binds it.
  * @property {string} slot
+ * @property {boolean} hasKey Whether the handler gave it one.
  * @property {boolean} hasRival Whether another question with its text was open at the same time.
  */
 
@@ -27,7 +29,28 @@ export class Questions {
   /** @param {import("./journal.js").Journal} journal */
   constructor(journal) {
     this.#journal = journal;
-    this.#boundSlots = new Set(journal.values().map(({ slot }) => slot));
+    this.#boundSlots = new Set(journal.entries().map(([, { slot }]) => slot));
+  }
+
+  /**
+   * Binds the replies that an older worker has saved, if the channel shows the questions that they answer.
+   * @param {(seq: number) => Promise<Message[]>} readBefore
+   */
+  async bindOlderReplies(readBefore) {
+    for (const [slot, { value: reply }] of this.#journal.entries()) {
+      const call = parseCall(slot);
+      if (call?.kind !== "ask" || !reply || this.#boundSlots.has(slot)) continue;
+      const questions = (await readBefore(reply.seq)).filter((each) => each.agent && !each.reply_to);
+      const posted =
+        questions.find(({ id }) => id === reply.reply_to) ??
+        questions.find(({ seq }) => seq === reply.thread);
+      if (!posted || posted.message !== call.name) continue;
+      const identity = digest([posted.message, posted.data]);
+      for (let count = 0; !this.#boundSlots.has(slot); count++) {
+        const key = call.scopeKey + JSON.stringify(["question", identity, count]);
+        if (!this.#journal.get(key)) this.bind({ key, slot });
+      }
+    }
   }
 
   /**
@@ -43,7 +66,15 @@ export class Questions {
     const slot = this.#journal.get(key)?.slot ?? scope.takeKey(["ask", message], this.#boundSlots);
     const rivals = others.filter((other) => other.message === message);
     for (const rival of rivals) rival.hasRival = true;
-    const question = { scope, identity, message, key, slot, hasRival: rivals.length > 0 };
+    const question = {
+      scope,
+      identity,
+      message,
+      key,
+      slot,
+      hasKey: name !== undefined,
+      hasRival: rivals.length > 0,
+    };
     this.#open.add(question);
     return question;
   }
@@ -54,8 +85,8 @@ export class Questions {
    */
   accept(question) {
     if (!this.#journal.get(question.key)) {
-      // An older worker posted it, and did not record which of the rivals the user saw.
-      if (question.hasRival) {
+      // An older worker posted a question with this text and unknown data. Only a timeout can be taken over.
+      if (question.hasKey || question.hasRival || this.#journal.get(question.slot)?.value) {
         this.#journal.delete(question.slot);
         return false;
       }
@@ -65,7 +96,7 @@ export class Questions {
     return true;
   }
 
-  /** @param {Question} question */
+  /** @param {{key: string, slot: string}} question */
   bind({ key, slot }) {
     this.#journal.set(key, { slot });
     this.#boundSlots.add(slot);

@@ -30,9 +30,14 @@ const RESULT_FIELDS = ["message", "data", "state", "usage"];
 /** How long new work waits for a concurrent branch to replay, and how often it checks. */
 const CATCH_UP_MS = 5_000;
 const CATCH_UP_POLL_MS = 10;
+/** A question that differs in each run would be asked forever. This many runs in a row may miss the newest wait. */
+const MISSES_MAX = 3;
+/** How many messages before a reply are searched for its question. */
+const QUESTION_DISTANCE_MAX = 100;
 
 const EDITED = "The command was edited after work on it had begun. Send it again.";
 const AMBIGUOUS = "Two open questions cannot be told apart. Give each its own key.";
+const UNSTABLE = "A question differs in each run. Give it a constant key, and its steps constant names.";
 const DIVERGED = "The handler took another path after a step's saved failure. Test errors by name or code.";
 
 /** @type {AsyncLocalStorage<{run: Run, scope: Scope}>} Finds the step of a call, also among concurrent steps. */
@@ -46,6 +51,9 @@ export class Run {
   #journal;
   #answer;
   #questions;
+  #readBefore;
+  /** @type {[string, Entry] | undefined} The newest finished wait, until this run reaches it. */
+  #missedWait;
   #turns = new Turns();
   #root;
   /** @type {Set<Scope>} The root, and the steps that have not ended. */
@@ -76,7 +84,15 @@ export class Run {
     this.#attempt = request.attempt;
     this.#isLevel12 = request.command_revision !== undefined;
     this.#timeOrigin = claimedAt - performance.now();
-    const path = `/api/servers/${server}/channels/${channel}/jobs/${job}`;
+    const channelPath = `/api/servers/${server}/channels/${channel}`;
+    const path = `${channelPath}/jobs/${job}`;
+    // A worker may lack the right `read`.
+    this.#readBefore = (/** @type {number} */ seq) =>
+      cluster
+        .request(`${channelPath}/messages?before=${seq}&limit=${QUESTION_DISTANCE_MAX}`, {
+          signal: this.#signal,
+        })
+        .catch(() => []);
     this.#lease = new Lease(cluster, { path, ...grant }, (error) => {
       this.#end ??= { outcome: "lost", error };
       this.#abort(error);
@@ -89,6 +105,10 @@ export class Run {
       (error) => void this.#refuse(error),
     );
     this.#questions = new Questions(this.#journal);
+    this.#missedWait = this.#journal
+      .entries()
+      .filter(([, { misses }]) => misses !== undefined)
+      .at(-1);
     this.#root = new Scope(this.#journal, "");
     this.#scopes.add(this.#root);
     this.job = new Job(request, {
@@ -113,7 +133,10 @@ export class Run {
     const signal = this.#signal;
     try {
       throwIfAborted(signal);
-      const handling = (async () => handler(this.job))();
+      const handling = this.#questions.bindOlderReplies(this.#readBefore).then(() => {
+        throwIfAborted(signal);
+        return handler(this.job);
+      });
       this.handled = handling.catch(() => {});
       const result = await abortable(handling, signal);
       await abortable(Promise.all(this.#calls), signal);
@@ -262,7 +285,8 @@ export class Run {
     this.#steps.add(running);
     this.#scopes.add(scope);
     try {
-      if (parent.isBehind) await this.#catchUp(parent);
+      if (parent.isBehind) await this.#catchUp(() => parent.isBehind);
+      this.#checkPath(parent);
       // After a crash within a fallback, the step that it replaces must not run again.
       if (parent.keepFailures(tryKey)) parent.saving = this.#require(() => this.#journal.save());
       if (parent.saving) await abortable(parent.saving, this.#signal);
@@ -309,12 +333,11 @@ export class Run {
     }
   }
 
-  /** @param {Scope} scope */
-  async #catchUp(scope) {
+  /** @param {() => boolean} isBehind */
+  async #catchUp(isBehind) {
     await this.#takeTurn(Infinity);
-    for (let ms = 0; scope.isBehind && ms < CATCH_UP_MS; ms += CATCH_UP_POLL_MS)
+    for (let ms = 0; isBehind() && ms < CATCH_UP_MS; ms += CATCH_UP_POLL_MS)
       await pause(CATCH_UP_POLL_MS, this.#signal);
-    this.#checkPath(scope);
   }
 
   /** @param {Scope} scope */
@@ -331,6 +354,7 @@ export class Run {
     const key = question?.slot ?? scope.takeKey(["sleep"]);
     const saved = this.#journal.get(key);
     if (saved) {
+      if (key === this.#missedWait?.[0]) this.#missedWait = undefined;
       await this.#takeTurn(saved.order);
       if (key === this.#answer.mutedUntil) this.#answer.mutedUntil = undefined;
       if (!question || this.#questions.accept(question)) return structuredClone(saved.value);
@@ -350,8 +374,11 @@ export class Run {
    * @param {import("./questions.js").Question} [question]
    */
   async #suspend(scope, key, wait, question) {
+    const isStuck = () => this.#misses > MISSES_MAX;
+    if (isStuck()) await this.#catchUp(isStuck);
     await this.#stepsSaved();
     if (this.#phase === "failing") return;
+    if (isStuck()) throw new PermanentError(UNSTABLE);
     this.#phase = "waiting";
     await this.#answer.appends.flush();
     throwIfAborted(this.#signal);
@@ -361,6 +388,7 @@ export class Run {
     await this.#journal.save("wait", this.#fieldsOf(wait), {
       key,
       attempt: this.#attempt,
+      misses: this.#misses,
       ...this.#answer.state,
     });
     this.#end = { outcome: "waiting" };
@@ -432,6 +460,10 @@ export class Run {
     this.#calls.add(call);
     call.then(forget, forget);
     return call;
+  }
+
+  get #misses() {
+    return this.#missedWait ? (this.#missedWait[1].misses ?? 0) + 1 : 0;
   }
 
   get #signal() {

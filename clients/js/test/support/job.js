@@ -15,6 +15,8 @@ export class FakeJob {
   attempt = 0;
   text = "";
   steps = {};
+  /** The channel's messages, if the worker may read them. */
+  messages;
   /** The accepted actions. */
   log = [];
   /** Called before and after each action. */
@@ -80,6 +82,8 @@ export class FakeJob {
   }
 
   async request(path, { body, headers }) {
+    if (path.includes("/messages?"))
+      return this.messages ?? Promise.reject(new AccordError("Forbidden.", 403));
     const [action, fields] = [path.split("/").at(-1), JSON.parse(JSON.stringify(body))];
     await tick();
     this.onAction();
