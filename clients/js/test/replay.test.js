@@ -142,6 +142,7 @@ describe("a question", () => {
     const input = { seq: 3, message: "yes", reply_to: "q" };
     for (const [questions, fields, text] of [
       [[x], {}, "7,yes"],
+      [[{}], { messages: undefined }, "7,yes"],
       [[x], { input: { seq: 3, message: "yes", thread: 2 } }, "7,yes"],
       [[y, x], {}, "7,re y,yes"],
       [[{ ...x, key: "added" }, x], {}, "7,re x,yes"],
@@ -215,15 +216,9 @@ describe("a replay", () => {
     assert.equal(node.log.find(({ action }) => action === "fail").retry_after_ms, 3_600_000);
   });
 
-  it("runs a step again after a RetryLater without a cause, unless the handler has gone on", async () => {
-    const later = (options) => Promise.reject(new RetryLater(1, options));
-    for (const [end, text] of [
-      [() => later(), "paid"],
-      [() => later({ cause: "busy" }), "handled"],
-      [(job) => job.step("ship", later), "handled"],
-      [(job) => job.step("ship", () => {}).then(later), "handled"],
-      [(job) => job.sleep(1).then(later), "handled"],
-    ]) {
+  it("keeps a caught failure that is not the cause of a RetryLater", async () => {
+    const later = () => Promise.reject(new RetryLater(1));
+    for (const end of [later, (job) => job.step("ship", later), (job) => job.sleep(1).then(later)]) {
       const handler = async (job) => {
         const result = await job
           .step("pay", () => (job.attempt === 1 ? decline() : "paid"))
@@ -231,7 +226,7 @@ describe("a replay", () => {
         return job.attempt === 1 ? end(job) : result;
       };
       for (const each of [handler, (job) => job.step("outer", () => handler(job))])
-        assert.equal((await new FakeJob().finish(each)).text, text, `${end}`);
+        assert.equal((await new FakeJob().finish(each)).text, "handled", `${end}`);
     }
   });
 

@@ -17,6 +17,7 @@ import { digest, parseCall } from "./journal.js";
  * @property {string} key Of the entry that binds it.
  * @property {string} slot
  * @property {boolean} hasKey Whether the handler gave it one.
+ * @property {boolean} hasData
  * @property {boolean} hasRival Whether another question with its text was open at the same time.
  */
 
@@ -73,6 +74,7 @@ export class Questions {
       key,
       slot,
       hasKey: name !== undefined,
+      hasData: data !== undefined,
       hasRival: rivals.length > 0,
     };
     this.#open.add(question);
@@ -85,8 +87,9 @@ export class Questions {
    */
   accept(question) {
     if (!this.#journal.get(question.key)) {
-      // An older worker posted a question with this text and unknown data. Only a timeout can be taken over.
-      if (question.hasKey || question.hasRival || this.#journal.get(question.slot)?.value) {
+      // An older worker posted a question with this text and unknown data.
+      const mayDiffer = question.hasData && this.#journal.get(question.slot)?.value;
+      if (question.hasKey || question.hasRival || mayDiffer) {
         this.#journal.delete(question.slot);
         return false;
       }

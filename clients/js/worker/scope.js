@@ -4,8 +4,7 @@
 // all. A caught failure thus replays, and an uncaught one runs again.
 
 import { hasKnownClass, withCauses } from "./errors.js";
-import { RetryLater } from "./job.js";
-import { parseCall, subkey } from "./journal.js";
+import { subkey } from "./journal.js";
 
 /** @import { Entry, Journal } from "./journal.js" */
 
@@ -18,7 +17,7 @@ export class Scope {
   saving;
   /** @type {Set<string>} */
   #used = new Set();
-  /** @type {Map<string, {key: string, error: unknown, entry: Entry}>} By the key of the try. */
+  /** @type {Map<string, {error: unknown, entry: Entry}>} By the key of the try. */
   #failures = new Map();
   /** @type {string[]} The calls that followed the failures whose class a replay has lost. */
   #expected = [];
@@ -74,7 +73,7 @@ export class Scope {
   addFailure({ key, tryKey }, error, entry) {
     // The next try has the same key, so it finds the inner steps that this one has saved.
     this.#used.delete(key);
-    this.#failures.set(tryKey, { key, error, entry });
+    this.#failures.set(tryKey, { error, entry });
     if (entry.next && !hasKnownClass(entry.error)) this.#expected.push(entry.next);
   }
 
@@ -96,25 +95,9 @@ export class Scope {
    */
   fail(thrown) {
     this.#uncaught = withCauses(thrown);
-    if (thrown instanceof RetryLater && thrown.cause === undefined) this.#inferCause(thrown);
     return [...this.#failures].flatMap(([key, { error }]) =>
       this.#uncaught.has(error) && this.#journal.get(key) ? key : [],
     );
-  }
-
-  /**
-   * Takes the latest failure as the cause if at most one call, such as a report, has followed it. JavaScript does not
-   * tell whether a `catch` block has ended, so further calls count as work that builds on a fallback.
-   * @param {RetryLater} thrown
-   */
-  #inferCause(thrown) {
-    const failures = [...this.#failures.values()];
-    const latest = failures.at(-1);
-    if (!latest || this.#journal.get(latest.key) || failures.some(({ error }) => error === thrown)) return;
-    const later = this.#journal
-      .entries()
-      .filter(([key, { order }]) => order > latest.entry.order && key.startsWith(this.key) && parseCall(key));
-    if (later.length <= 1) this.#uncaught.add(latest.error);
   }
 
   /** Whether it has yet to repeat a call that followed a failure. `instanceof` may have led to another path. */
