@@ -123,7 +123,7 @@ impl Message {
     /// Describes the message's state, thread, reactions and data, in printable text.
     pub fn details(&self) -> Vec<String> {
         let field = |name: &str| self.other.get(name);
-        let flags = ["deleted", "interrupted"].into_iter();
+        let flags = ["deleted", "interrupted", "failed", "truncated"].into_iter();
         let mut details: Vec<_> = flags
             .filter(|flag| self.has_flag(flag))
             .map(str::to_owned)

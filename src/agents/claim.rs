@@ -9,7 +9,9 @@ use accord_raft::JobTicket;
 use accord_raft::Node;
 use accord_raft::Permit;
 use accord_raft::ReadError;
+use accord_raft::machine::channel::ActFields;
 use accord_raft::machine::channel::Outcome;
+use accord_raft::machine::channel::STREAM_BYTES_MAX;
 use accord_raft::machine::channel::Terms;
 use bytes::Bytes;
 
@@ -26,12 +28,17 @@ use super::state::SentState;
 use crate::agents::retry;
 use crate::config::agents::AgentConfig;
 
+/// The number of releases up to which a request that cannot be read costs its job no attempt.
+const UNREAD_RELEASES_MAX: u32 = 64;
+
 /// The program that claims a job.
 #[derive(Clone, Copy, Debug)]
 pub struct Worker {
     pub lease_ms: Option<u64>,
     /// Whether it may read the direct conversations of others.
     pub may_impersonate: bool,
+    /// Whether it reads `steps`, and needs no copy of them in the checkpoint.
+    pub reads_steps: bool,
 }
 
 /// The response to a claim, and the memory of the state in it.
@@ -77,11 +84,18 @@ impl Agents {
             seq: ticket.lease.seq(),
             attempt: held.detail.attempt,
         };
-        match Box::pin(read_request(&context, id, &held, expires_ms)).await {
+        match Box::pin(read_request(&context, id, &held, worker, expires_ms)).await {
             Ok(assignment) => Some(assignment),
             Err(failure) => {
-                // If this fails too, the lease expires.
-                let _ = self.fail(node, &held, &failure).await;
+                let may_release =
+                    failure.is_transient && held.detail.work.fields.releases < UNREAD_RELEASES_MAX;
+                let release = JobAction::Release { checkpoint: None };
+                if !may_release || Box::pin(node.act(&held, release)).await.is_err() {
+                    // If this fails too, the lease expires.
+                    let failing =
+                        self.fail(node, &held, &failure, Duration::ZERO, ActFields::default());
+                    let _ = Box::pin(failing).await;
+                }
                 None
             }
         }
@@ -96,6 +110,8 @@ impl Agents {
         node: &Node,
         held: &HeldJob,
         failure: &Failure,
+        delay_min: Duration,
+        fields: ActFields<'_>,
     ) -> Result<Outcome, ActError> {
         let (job, reason) = (&held.detail, &failure.full_message());
         let agent = self
@@ -108,10 +124,13 @@ impl Agents {
         let random = uuid::Uuid::now_v7().as_u64_pair().1;
         let notice = &failure_notice(job.attempt, failure);
         let action = match retry::decide(&policy, job.attempt, failure, random) {
-            RetryDecision::RetryAfter(after) => JobAction::Retry { after, reason },
+            RetryDecision::RetryAfter(after) => JobAction::Retry {
+                after: after.max(delay_min),
+                reason,
+            },
             RetryDecision::GiveUp => JobAction::Fail { notice, reason },
         };
-        node.act(held, action).await
+        node.act_with(held, action, fields).await
     }
 }
 
@@ -131,6 +150,7 @@ async fn read_request(
     context: &AttemptContext<'_>,
     id: AttemptId,
     held: &HeldJob,
+    worker: Worker,
     expires_at: u64,
 ) -> Result<Assignment, Failure> {
     let limits = context.config.kind.context();
@@ -144,12 +164,18 @@ async fn read_request(
         question: &question,
         limits,
         state: state.as_ref().map(|it| &*it.json),
-        progress: &context.progress().await?,
+        progress: &context.progress(worker.reads_steps).await?,
         claimed: Some(Claimed {
             lease: held.lease.expose(),
             lease_ms: terms.lease_ms,
             expires_at,
             reply: crate::config::agents::reply_name(terms.is_streamed),
+            // A draft becomes one message.
+            message_bytes_max: terms.draft_bytes_max as usize,
+            answer_bytes_max: match terms.is_streamed {
+                true => STREAM_BYTES_MAX,
+                false => terms.draft_bytes_max.into(),
+            },
         }),
     };
     Ok((body.encode(), state.map(|it| it.memory)))

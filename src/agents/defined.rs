@@ -3,6 +3,7 @@
 //! A configured agent hides a server's agent of the same name.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use accord_raft::Channel;
 use accord_raft::Node;
@@ -78,7 +79,7 @@ impl Agents {
     }
 
     pub fn of_server(&self, server: [u8; 16], stored: ServerAgent) -> Defined<'_> {
-        let definition = &stored.definition;
+        let (definition, fields) = (&stored.definition, stored.definition.fields);
         let host = match &definition.kind {
             Kind::Worker { .. } => None,
             Kind::Model { provider, .. } => self.provider(provider),
@@ -87,11 +88,11 @@ impl Agents {
             host.map_or_else(AgentConfig::default_worker, |it| self.configs[it].clone());
         match (&mut config.kind, &definition.kind) {
             (AgentKind::Worker(worker), Kind::Worker { has_state }) => {
-                worker.has_state = *has_state
+                (worker.has_state, worker.is_serial) = (*has_state, fields.is_serial);
             }
             (AgentKind::OpenAi(model), Kind::Model { system_prompt, .. }) => {
                 model.system_prompt = system_prompt.clone().or(model.system_prompt.take());
-                model.is_serial = false;
+                model.is_serial = fields.is_serial;
             }
             // This node lacks the provider, so the agent's attempts fail.
             _ => {}
@@ -100,6 +101,10 @@ impl Agents {
         config.description = definition.description.clone().unwrap_or(config.description);
         (config.is_streamed, config.triggers) = (definition.is_streamed, definition.triggers);
         config.is_shared = false;
+        let retry = &mut config.retry;
+        retry.attempts_max = fields.attempts_max.unwrap_or(retry.attempts_max);
+        retry.backoff_max =
+            (fields.backoff_max_ms).map_or(retry.backoff_max, Duration::from_millis);
         Defined {
             config: Cow::Owned(config),
             host,

@@ -86,7 +86,9 @@ impl Excerpt {
     }
 
     async fn add_quoted(&mut self, context: &AttemptContext<'_>) -> Result<(), Failure> {
-        let is_missing = |id: &[u8; 16]| self.others.iter().all(|it| it.id != *id);
+        // With the nil id, a message in a direct conversation says that it answers no question.
+        let is_missing =
+            |id: &[u8; 16]| *id != [0; 16] && self.others.iter().all(|it| it.id != *id);
         if let Some(id) = self.command.reply_to.filter(is_missing) {
             let (node, id) = (context.node, Uuid::from_bytes(id));
             let found = node.find_message(context.channel, id, self.command.seq);
@@ -137,6 +139,14 @@ impl Excerpt {
         self.line(&self.command, context)
     }
 
+    /// Returns the position of the command's last edit as a number that JavaScript reads exactly, or 0.
+    pub fn command_revision(&self) -> u64 {
+        let edited = self.command.details.as_ref().and_then(|it| it.text_updated);
+        edited.map_or(0, |pos| {
+            (pos.seq << 24).wrapping_add(pos.change) % (1 << 53)
+        })
+    }
+
     /// Returns the other messages that are not deleted, oldest first.
     pub fn history(&self, context: &AttemptContext<'_>) -> Vec<Line> {
         let kept = self.others.iter().filter(|message| !message.is_deleted());
@@ -165,6 +175,10 @@ impl Excerpt {
             is_pinned: self.command.thread() == Some(message.seq)
                 || self.command.reply_to == Some(message.id),
             is_shortened: false,
+            is_failed: message
+                .details
+                .as_ref()
+                .is_some_and(|it| it.marks.is_failed),
         }
     }
 }

@@ -134,9 +134,10 @@ struct JobTask {
     attempts_max: u32,
     /// Whether this node claimed the attempt and then abandoned it.
     is_abandoned: bool,
-    /// The numbers of the job's leases and waits so far.
+    /// The number of the job's leases so far.
     claims: u32,
-    waits: u32,
+    /// The number of its waits and releases.
+    reruns: u32,
     verdict: Verdict,
 }
 
@@ -161,7 +162,10 @@ impl JobTask {
             is_abandoned,
             name: job.agent.as_str().into(),
             claims: job.claims(),
-            waits: job.work.as_ref().map_or(0, |work| work.waits),
+            reruns: job
+                .work
+                .as_ref()
+                .map_or(0, |it| it.waits + it.fields.releases),
             verdict,
         }
     }
@@ -315,9 +319,10 @@ impl accord_raft::Executor for Executor {
         }
     }
 
-    fn is_serial(&self, agent: &str) -> bool {
-        let found = self.shared.agents.configured(agent);
-        found.is_some_and(|agent| agent.config.kind.is_serial())
+    fn is_serial(&self, channel: &Channel, agent: &str) -> Option<bool> {
+        let (agents, node) = (&self.shared.agents, self.shared.node.get()?);
+        let found = agents.find_in(node, channel.server, agent).ok()?;
+        Some(found.is_some_and(|agent| agent.config.kind.is_serial()))
     }
 
     fn ended(&self, _channel: Uuid, job: Uuid) {
@@ -352,8 +357,8 @@ impl Shared {
 
     /// Enqueues a job and starts it if a slot is free. Returns false if the queue is full.
     fn enter(self: &Arc<Self>, channel: &Arc<Channel>, job_task: JobTask) -> bool {
-        // An attempt runs again after each wait.
-        let turn = job_task.attempt + job_task.waits;
+        // An attempt runs again after each wait or release.
+        let turn = job_task.attempt + job_task.reruns;
         let (job, origin) = (job_task.job, job_task.origin(channel));
         let kept = (Arc::clone(channel), job_task);
         let has_place = self.state().slots.due(job, origin, turn, kept);
@@ -630,6 +635,7 @@ impl Shared {
         }
         let answer = Answer {
             usage: partial.usage(),
+            is_truncated: partial.is_full(),
             text: partial.into_text(),
             data: attachments.data,
             transaction: attachments.transaction,

@@ -42,6 +42,7 @@ mod runner;
 mod slots;
 mod sse;
 mod state;
+pub mod steps;
 pub mod webhook;
 mod window;
 

@@ -49,6 +49,8 @@ pub struct Line {
     pub is_pinned: bool,
     /// Whether a part of the text, or the data, is left out.
     pub is_shortened: bool,
+    /// Whether it is marked as a failure notice.
+    pub is_failed: bool,
 }
 
 /// The input to one attempt.
@@ -64,6 +66,8 @@ pub struct AgentInput {
     /// The name of the called agent.
     pub agent: String,
     pub command: Line,
+    /// Changes with each edit of the command. `None` below feature level 12.
+    pub command_revision: Option<u64>,
     /// The conversation, oldest first, without deleted messages. Only a serial agent's replies are newer than the command.
     pub history: Vec<Line>,
 }
@@ -128,6 +132,7 @@ pub mod testing {
             is_command: body.starts_with('/'),
             is_pinned: false,
             is_shortened: false,
+            is_failed: false,
         }
     }
 
@@ -144,6 +149,7 @@ pub mod testing {
     pub fn question(body: &str, history: Vec<Line>) -> AgentInput {
         let command = line(history.len() as u64 + 1, "ann", body);
         AgentInput {
+            command_revision: None,
             job: command.id,
             attempt: 1,
             server: None,

@@ -1,5 +1,6 @@
 //! The JSON that describes a job to a webhook or a worker. No I/O.
 
+use accord_raft::Permit;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -7,6 +8,7 @@ use uuid::Uuid;
 
 use super::question::AgentInput;
 use super::question::Line;
+use super::steps::Steps;
 use super::window;
 use crate::config::agents::ContextConfig;
 use accord_common::command;
@@ -24,6 +26,11 @@ pub struct RequestBody<'a> {
 pub struct Progress {
     pub waits: u32,
     pub checkpoint: Option<Box<RawValue>>,
+    pub steps: Steps,
+    /// Covers the steps and their copies.
+    pub(super) _memory: Option<Permit>,
+    /// The key of the last wait.
+    pub key: Option<String>,
     /// The asker's reply to the last question.
     pub input: Option<Line>,
 }
@@ -35,6 +42,8 @@ pub struct Claimed {
     pub lease_ms: u64,
     pub expires_at: u64,
     pub reply: &'static str,
+    pub message_bytes_max: usize,
+    pub answer_bytes_max: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -50,12 +59,18 @@ struct Request<'a> {
     /// The text after the agent's name in the command, or all of it if an edit removed the name.
     text: &'a str,
     command: WireMessage<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command_revision: Option<u64>,
     /// The conversation, oldest first.
     history: Vec<WireMessage<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
     checkpoint: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    steps: Option<&'a Steps>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     input: Option<WireMessage<'a>>,
     #[serde(flatten)]
@@ -80,6 +95,8 @@ struct WireMessage<'a> {
     thread: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     shortened: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    failed: bool,
 }
 
 impl RequestBody<'_> {
@@ -100,9 +117,12 @@ impl RequestBody<'_> {
             channel: question.channel,
             text: command::parse_command(body).map_or(body, |command| command.rest),
             command: to_wire(&question.command),
+            command_revision: question.command_revision,
             history: history.iter().map(to_wire).collect(),
             state: self.state,
             checkpoint: progress.checkpoint.as_deref(),
+            steps: Some(&progress.steps).filter(|it| !it.is_empty()),
+            key: progress.key.as_deref(),
             input: progress.input.as_ref().map(to_wire),
             claimed: self.claimed.as_ref(),
         };
@@ -127,5 +147,6 @@ fn to_wire(line: &Line) -> WireMessage<'_> {
             .and_then(|data| serde_json::from_str(data).ok()),
         thread: line.thread,
         shortened: line.is_shortened,
+        failed: line.is_failed,
     }
 }

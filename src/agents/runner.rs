@@ -11,6 +11,7 @@ use accord_raft::HeldJob;
 use accord_raft::Job;
 use accord_raft::Node;
 use accord_raft::machine::channel::JobInput;
+use accord_raft::machine::directory::STEPS_LEVEL;
 use futures_util::FutureExt as _;
 use hyper::http::HeaderName;
 use hyper::http::HeaderValue;
@@ -30,6 +31,7 @@ use super::request::Progress;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::state::{ProposedTransaction, SentState};
+use super::steps;
 use super::webhook::Webhook;
 use crate::config::agents::AgentConfig;
 use crate::config::agents::AgentKind;
@@ -102,7 +104,7 @@ impl Agent {
                 Runner::OpenAi(Box::new(OpenAi::new(openai.clone(), key)))
             }
             AgentKind::Webhook(webhook) => {
-                let secret = webhook.secret.read()?;
+                let secret = webhook.secret.read_signing()?;
                 Runner::Webhook(Box::new(Webhook::new(webhook.clone(), secret)))
             }
         };
@@ -194,7 +196,7 @@ impl Agent {
                     true => Some(SentState::read(context, id).await?),
                     false => None,
                 };
-                let request = (&question, &context.progress().await?);
+                let request = (&question, &context.progress(false).await?);
                 let lease = context.held.map(|held| held.lease);
                 webhook
                     .call(client, link, request, state, lease, partial)
@@ -223,8 +225,8 @@ impl Agent {
 }
 
 impl AttemptContext<'_> {
-    /// Reads what the job's earlier leases have left.
-    pub async fn progress(&self) -> Result<Progress, Failure> {
+    /// Reads what the job's earlier leases have left. A receiver that `reads_steps` needs no copy in the checkpoint.
+    pub async fn progress(&self, reads_steps: bool) -> Result<Progress, Failure> {
         let Some(held) = self.held else {
             return Ok(Progress::default());
         };
@@ -238,9 +240,17 @@ impl AttemptContext<'_> {
             }
             None => None,
         };
+        let (steps, memory) = Box::pin(steps::read(self.node, held)).await?;
+        let mut checkpoint = checkpoint.and_then(|json| RawValue::from_string(json).ok());
+        if !reads_steps && !steps.is_empty() {
+            checkpoint = checkpoint.map(|it| steps::merge(&it, &steps).unwrap_or(it));
+        }
         Ok(Progress {
             waits: work.waits,
-            checkpoint: checkpoint.and_then(|json| RawValue::from_string(json).ok()),
+            checkpoint,
+            steps,
+            _memory: memory,
+            key: work.fields.key.clone(),
             input,
         })
     }
@@ -277,6 +287,12 @@ impl AttemptContext<'_> {
         let mut question = self.input(id, history_max, last).await?;
         // A job without a record began on an older node, which did not send the server.
         question.server = question.server.filter(|_| stored.is_some());
+        if !self
+            .held
+            .is_some_and(|it| it.detail.work.fields.sends_revision)
+        {
+            question.command_revision = None;
+        }
         Ok(question)
     }
 
@@ -302,6 +318,8 @@ impl AttemptContext<'_> {
             channel: Uuid::from_bytes(self.channel.id),
             agent: self.config.name.clone(),
             command: excerpt.command(self),
+            command_revision: (self.node.feature_level() >= STEPS_LEVEL)
+                .then(|| excerpt.command_revision()),
             history: excerpt.history(self),
         })
     }

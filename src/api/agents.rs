@@ -60,6 +60,12 @@ struct DefinitionView<'a> {
     callers: Option<&'a [String]>,
     #[serde(skip_serializing_if = "Option::is_none")]
     calls_per_user_per_day: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attempts_max: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backoff_max_ms: Option<u64>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    serial: bool,
 }
 
 /// A user who may read nothing gets an empty list.
@@ -168,6 +174,9 @@ fn full_view<'a>(agent: &'a Defined<'_>) -> AgentView<'a> {
             state,
             callers: definition.callers.as_deref(),
             calls_per_user_per_day: definition.calls_per_user_per_day,
+            attempts_max: definition.fields.attempts_max,
+            backoff_max_ms: definition.fields.backoff_max_ms,
+            serial: definition.fields.is_serial,
         }
     };
     AgentView {

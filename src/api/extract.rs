@@ -202,14 +202,16 @@ pub async fn read_body(app: &App, body: Body) -> Result<Vec<u8>, BodyError> {
     read_up_to(body, app.limits.request_bytes_max).await
 }
 
-/// Marks a request whose body may hold a job's checkpoint.
+/// Marks a request whose body may hold a job's checkpoint, and a step of the same size.
 #[derive(Clone, Copy, Debug)]
 pub struct MayHoldCheckpoint;
 
 pub fn body_bytes_max(app: &App, extensions: &axum::http::Extensions) -> usize {
     let checkpoint = extensions.get::<MayHoldCheckpoint>();
     app.limits.request_bytes_max
-        + checkpoint.map_or(0, |_| accord_raft::machine::channel::CHECKPOINT_BYTES_MAX)
+        + checkpoint.map_or(0, |_| {
+            2 * accord_raft::machine::channel::CHECKPOINT_BYTES_MAX
+        })
 }
 
 async fn read_up_to(body: Body, bytes_max: usize) -> Result<Vec<u8>, BodyError> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_raft::Channel;
 use accord_raft::Job;
 use accord_raft::JobKind;
 use accord_raft::JobState;
@@ -17,6 +18,7 @@ use super::json_of;
 use super::paging::PageQuery;
 use crate::access::Caller;
 use crate::access::rights::Scope;
+use crate::config::rights::Right;
 use crate::ops;
 use crate::ops::app::App;
 use crate::ops::jobs::unknown;
@@ -50,6 +52,8 @@ struct View<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     last_error: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    last_error_detail: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     lease_expires_at: Option<u64>,
     /// Present only after the agent has asked to wait.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,6 +78,7 @@ struct UsageView {
 
 pub async fn list(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     ids: ChannelIds,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -84,9 +89,10 @@ pub async fn list(
     let found = app
         .node
         .jobs(&channel, state, page.consistency, page.after, page.limit);
-    let found = found
+    let mut found = found
         .await
         .map_err(|error| Problem::of_read(error, Subject::Channel))?;
+    hide_details(&app, &caller, &channel, &mut found.items);
     let ChannelIds { server, channel } = ids;
     let path = format!("/api/servers/{server}/channels/{channel}/jobs");
     Ok(
@@ -99,6 +105,7 @@ pub async fn list(
 
 pub async fn show(
     State(app): State<Arc<App>>,
+    Extension(caller): Extension<Caller>,
     ids: JobIds,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -106,7 +113,10 @@ pub async fn show(
     let channel = ops::channel(&app, ids.server, ids.channel).await?;
     let found = app.node.job(&channel, ids.job, consistency).await;
     match found.map_err(|error| Problem::of_read(error, Subject::Channel))? {
-        Some(job) => Ok(json_of(&view(&job))),
+        Some(mut job) => {
+            hide_details(&app, &caller, &channel, std::slice::from_mut(&mut job));
+            Ok(json_of(&view(&job)))
+        }
         None => Err(unknown()),
     }
 }
@@ -120,6 +130,21 @@ pub async fn cancel(
     let channel = ops::channel(&app, ids.server, ids.channel).await?;
     ops::jobs::cancel(&app, &caller, scope, &channel, ids.job).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Removes the details of failures, unless the caller has `work` or `manage`.
+fn hide_details(app: &App, caller: &Caller, channel: &Channel, jobs: &mut [Job]) {
+    let scopes = [Scope::Server(channel.server), channel.object().scope()];
+    let has = |right| {
+        scopes
+            .iter()
+            .any(|it| caller.check(&app.access, right, *it).is_ok())
+    };
+    if !has(Right::Work) && !has(Right::Manage) && !caller.is_anonymous_manager(&app.access) {
+        for work in jobs.iter_mut().filter_map(|job| job.work.as_mut()) {
+            work.fields.error_detail = None;
+        }
+    }
 }
 
 fn view(job: &Job) -> View<'_> {
@@ -159,6 +184,7 @@ fn view(job: &Job) -> View<'_> {
         node: running_on,
         reply_seq,
         last_error: job.last_error.as_deref(),
+        last_error_detail: work.and_then(|it| it.fields.error_detail.as_deref()),
         lease_expires_at,
         waits_for,
         question: question.map(|it| QuestionView {

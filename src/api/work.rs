@@ -6,6 +6,7 @@ use accord_raft::AgentText;
 use accord_raft::HeldJob;
 use accord_raft::JobAction;
 use accord_raft::Lease;
+use accord_raft::machine::channel::ActFields;
 use accord_raft::machine::channel::Outcome;
 use accord_raft::machine::channel::Usage;
 use accord_raft::machine::channel::WAIT_MS_MAX;
@@ -27,6 +28,7 @@ use super::extract::Json;
 use super::json_of;
 use crate::access::Caller;
 use crate::access::rights::Scope;
+use crate::agents::steps::Steps;
 use crate::net::stall::Client;
 use crate::ops;
 use crate::ops::app::App;
@@ -42,6 +44,7 @@ use crate::protocol::problem::Problem;
 pub struct Claim {
     wait_ms: Option<u64>,
     lease_ms: Option<u64>,
+    steps: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -49,6 +52,14 @@ pub struct Heartbeat {
     #[serde(default, deserialize_with = "present")]
     checkpoint: Option<Box<RawValue>>,
     revision: Option<u64>,
+    steps: Option<Steps>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+pub struct Release {
+    #[serde(default, deserialize_with = "present")]
+    checkpoint: Option<Box<RawValue>>,
+    steps: Option<Steps>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -62,6 +73,9 @@ pub struct Wait {
     #[serde(default, deserialize_with = "present")]
     checkpoint: Option<Box<RawValue>>,
     until: Option<u64>,
+    for_ms: Option<u64>,
+    key: Option<String>,
+    steps: Option<Steps>,
     message: Option<String>,
     data: Option<Box<RawValue>>,
 }
@@ -72,6 +86,7 @@ pub struct Complete {
     data: Option<Box<RawValue>>,
     state: Option<WithUnused<TransactionFields>>,
     usage: Option<WithUnused<UsageFields>>,
+    truncated: Option<bool>,
 }
 
 /// The aliases are the names that OpenAI's API and the AI SDK use.
@@ -87,6 +102,9 @@ struct UsageFields {
 pub struct Fail {
     error: String,
     retry: Option<bool>,
+    retry_after_ms: Option<u64>,
+    detail: Option<String>,
+    steps: Option<Steps>,
 }
 
 /// The job in the path, and the header `Accord-Lease`.
@@ -117,9 +135,16 @@ impl Holder {
         Box::pin(ops::work::held_job(app, self.ids, lease)).await
     }
 
-    async fn act(self, app: &App, action: JobAction<'_>) -> Result<Response, Problem> {
+    async fn act(
+        self,
+        app: &App,
+        action: JobAction<'_>,
+        fields: ActFields<'_>,
+    ) -> Result<Response, Problem> {
         let held = self.job(app).await?;
-        ops::work::act(app, &held, action).await.map(respond)
+        ops::work::act(app, &held, action, fields)
+            .await
+            .map(respond)
     }
 }
 
@@ -134,7 +159,14 @@ pub async fn claim(
     // A worker that has gone must not take the next job.
     let _listening = client.abort_on_half_close();
     let wait_ms = claim.wait_ms.unwrap_or(0);
-    let claimed = ops::work::claim(&app, &caller, (scope, &name), wait_ms, claim.lease_ms);
+    let claimed = ops::work::claim(
+        &app,
+        &caller,
+        (scope, &name),
+        wait_ms,
+        claim.lease_ms,
+        claim.steps == Some(true),
+    );
     let Some((body, memory)) = Box::pin(claimed).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
@@ -150,14 +182,24 @@ pub async fn heartbeat(
 ) -> Result<Response, Problem> {
     let checkpoint = body.checkpoint.as_deref().map(RawValue::get);
     let revision = body.revision.unwrap_or(0);
+    let action = JobAction::Heartbeat {
+        checkpoint,
+        revision,
+    };
     holder
-        .act(
-            &app,
-            JobAction::Heartbeat {
-                checkpoint,
-                revision,
-            },
-        )
+        .act(&app, action, with_steps(body.steps.as_ref()))
+        .await
+}
+
+pub async fn release(
+    State(app): State<Arc<App>>,
+    holder: Holder,
+    EmptyOrJson(body): EmptyOrJson<Release>,
+) -> Result<Response, Problem> {
+    let checkpoint = body.checkpoint.as_deref().map(RawValue::get);
+    let action = JobAction::Release { checkpoint };
+    holder
+        .act(&app, action, with_steps(body.steps.as_ref()))
         .await
 }
 
@@ -166,9 +208,8 @@ pub async fn append(
     holder: Holder,
     Json(Append { index, text }): Json<Append>,
 ) -> Result<Response, Problem> {
-    holder
-        .act(&app, JobAction::Append { index, text: &text })
-        .await
+    let action = JobAction::Append { index, text: &text };
+    holder.act(&app, action, ActFields::default()).await
 }
 
 pub async fn wait(
@@ -182,9 +223,14 @@ pub async fn wait(
         text: text.unwrap_or_default(),
         data: data.as_deref(),
     });
-    if question.is_none() && body.until.is_none() {
+    if body.until.is_some() && body.for_ms.is_some() {
         return Err(Problem::bad_request(
-            "A wait needs the field \"until\", \"message\" or \"data\".",
+            "A wait takes \"until\" or \"for_ms\", but not both.",
+        ));
+    }
+    if question.is_none() && body.until.or(body.for_ms).is_none() {
+        return Err(Problem::bad_request(
+            "A wait needs the field \"until\", \"for_ms\", \"message\" or \"data\".",
         ));
     }
     if question.is_some_and(|it| it.text.trim().is_empty() && it.data.is_none()) {
@@ -205,9 +251,14 @@ pub async fn wait(
     let action = JobAction::Wait {
         checkpoint: body.checkpoint.as_deref().map(RawValue::get),
         until_ms: body.until,
+        for_ms: ops::agents::within("for_ms", body.for_ms, 0..=WAIT_MS_MAX)?,
         question,
     };
-    holder.act(&app, action).await
+    let fields = ActFields {
+        key: body.key.as_deref(),
+        ..with_steps(body.steps.as_ref())
+    };
+    holder.act(&app, action, fields).await
 }
 
 pub async fn complete(
@@ -230,7 +281,11 @@ pub async fn complete(
             output_tokens: usage.output_tokens.unwrap_or(0),
         }),
     };
-    holder.act(&app, action).await
+    let fields = ActFields {
+        is_truncated: body.truncated.unwrap_or(false),
+        ..ActFields::default()
+    };
+    holder.act(&app, action, fields).await
 }
 
 pub async fn fail(
@@ -239,8 +294,23 @@ pub async fn fail(
     Json(body): Json<Fail>,
 ) -> Result<Response, Problem> {
     let held = holder.job(&app).await?;
-    let failed = ops::work::fail(&app, &held, body.error, body.retry.unwrap_or(true));
+    let fields = ActFields {
+        detail: body.detail.as_deref(),
+        ..with_steps(body.steps.as_ref())
+    };
+    let (retries, after_ms) = (body.retry.unwrap_or(true), body.retry_after_ms);
+    let failed = ops::work::fail(&app, &held, body.error, retries, after_ms, fields);
     failed.await.map(respond)
+}
+
+fn with_steps(steps: Option<&Steps>) -> ActFields<'_> {
+    let all = steps.into_iter().flatten();
+    ActFields {
+        steps: all
+            .map(|(name, json)| (name.as_str(), json.get()))
+            .collect(),
+        ..ActFields::default()
+    }
 }
 
 fn respond(outcome: Outcome) -> Response {

@@ -13,6 +13,7 @@ use accord_raft::machine::channel::Change;
 use accord_raft::machine::channel::ChangeKind;
 use accord_raft::machine::channel::Details;
 use accord_raft::machine::channel::Event;
+use accord_raft::machine::channel::Marks;
 use accord_raft::machine::channel::StateSnapshot;
 use accord_raft::machine::channel::mentions;
 use bytes::Bytes;
@@ -150,9 +151,15 @@ fn write_details(out: &mut Vec<u8>, details: &Details) {
     write_flag(out, "deleted", details.is_deleted);
     write_flag(out, "streaming", details.is_streaming);
     write_flag(out, "interrupted", details.is_interrupted);
+    write_marks(out, details.marks);
     if let Some(updated) = details.updated {
         write_text(out, format_args!(r#","updated":"{updated}""#));
     }
+}
+
+fn write_marks(out: &mut Vec<u8>, marks: Marks) {
+    write_flag(out, "failed", marks.is_failed);
+    write_flag(out, "truncated", marks.is_truncated);
 }
 
 /// Writes the frame of a change.
@@ -177,11 +184,13 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
         ChangeKind::Edited {
             text,
             data,
+            marks,
             edited_ms,
         } => {
             write_field(out, "message", text.as_str());
             write_data(out, data.as_deref());
             write_field(out, "edited_at", edited_ms);
+            write_marks(out, *marks);
         }
         ChangeKind::Reaction {
             key,
@@ -197,11 +206,13 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
         ChangeKind::Appended {
             index,
             text,
+            marks,
             is_end,
         } => {
             write_field(out, "index", index);
             write_field(out, "text", text.as_str());
             write_flag(out, "end", *is_end);
+            write_marks(out, *marks);
         }
         ChangeKind::Restarted { edited_ms } => {
             out.extend_from_slice(br#","message":"","streaming":true"#);
@@ -333,8 +344,13 @@ pub fn frames(batch: &Committed, names: &DisplayNames) -> Vec<Bytes> {
     ranges.into_iter().map(|range| out.slice(range)).collect()
 }
 
-/// Writes the frames of a `changes` socket, each followed by a comma.
-pub fn write_events(out: &mut Vec<u8>, batch: &Committed, names: &DisplayNames) {
+/// Writes the frames of a `changes` socket, each followed by a comma. `add_fields` extends the change at a position.
+pub fn write_events(
+    out: &mut Vec<u8>,
+    batch: &Committed,
+    names: &DisplayNames,
+    mut add_fields: impl FnMut(&mut Vec<u8>, Pos),
+) {
     let names = names.of_each(batch.messages.iter().map(|it| it.username.as_str()));
     for event in batch.events() {
         match event {
@@ -343,7 +359,12 @@ pub fn write_events(out: &mut Vec<u8>, batch: &Committed, names: &DisplayNames) 
                 out.pop();
                 write_text(out, format_args!(r#","pos":"{}"}}"#, message.seq));
             }
-            Event::Change(change) => write_change(out, change),
+            Event::Change(change) => {
+                write_change(out, change);
+                out.pop();
+                add_fields(out, change.pos);
+                out.push(b'}');
+            }
         }
         out.push(b',');
     }

@@ -1,5 +1,7 @@
 //! Defines, finds and deletes the agents of a server.
 
+use std::ops::RangeInclusive;
+
 use accord_raft::Consistency;
 use accord_raft::JobsOf;
 use accord_raft::machine::directory::SetAgent;
@@ -7,6 +9,7 @@ use accord_raft::machine::directory::SetAgentRejection;
 use accord_raft::machine::directory::WORK_LEVEL;
 use accord_raft::machine::directory::agents;
 use accord_raft::machine::directory::agents::AGENTS_MAX;
+use accord_raft::machine::directory::agents::AgentFields;
 use accord_raft::machine::directory::agents::Definition;
 use accord_raft::names::Username;
 use axum::http::StatusCode;
@@ -37,6 +40,7 @@ const TOO_MANY_AGENTS: Kind = Kind::new("too-many-agents", StatusCode::CONFLICT,
 /// These limits keep a server's definitions small enough to read for one message.
 const SYSTEM_PROMPT_BYTES_MAX: usize = 16 << 10;
 const CALLERS_MAX: usize = 256;
+const BACKOFF_MAX_MS: RangeInclusive<u64> = 10..=accord_raft::RETRY_MS_MAX;
 
 #[derive(Debug, Deserialize)]
 pub struct AgentRequest {
@@ -49,6 +53,9 @@ pub struct AgentRequest {
     triggers: Option<Vec<String>>,
     callers: Option<Vec<String>>,
     calls_per_user_per_day: Option<u32>,
+    attempts_max: Option<u32>,
+    backoff_max_ms: Option<u64>,
+    serial: Option<bool>,
     /// A definition cannot name an address or a secret, and its author must not believe that it has.
     url: Option<serde::de::IgnoredAny>,
     base_url: Option<serde::de::IgnoredAny>,
@@ -210,10 +217,31 @@ impl AgentRequest {
                 .map_err(|it| invalid("reply", it))?,
             triggers: config::parse_triggers(self.triggers.as_deref())
                 .map_err(|it| invalid("triggers", it))?,
+            fields: AgentFields {
+                attempts_max: within("attempts_max", self.attempts_max, config::ATTEMPTS)?,
+                backoff_max_ms: within("backoff_max_ms", self.backoff_max_ms, BACKOFF_MAX_MS)?,
+                is_serial: self.serial.unwrap_or(false),
+            },
             callers: self.callers,
             calls_per_user_per_day: self.calls_per_user_per_day,
         })
     }
+}
+
+/// Checks the range of an optional field.
+pub fn within<T: Copy + PartialOrd + std::fmt::Display>(
+    field: &str,
+    value: Option<T>,
+    range: RangeInclusive<T>,
+) -> Result<Option<T>, Problem> {
+    if value.is_none_or(|it| range.contains(&it)) {
+        return Ok(value);
+    }
+    let (least, most) = range.into_inner();
+    Err(invalid(
+        field,
+        &format!("must be between {least} and {most}"),
+    ))
 }
 
 fn invalid(field: &str, reason: &str) -> Problem {

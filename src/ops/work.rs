@@ -9,13 +9,16 @@ use accord_raft::JobAction;
 use accord_raft::Lease;
 use accord_raft::WriteError;
 use accord_raft::machine::channel;
+use accord_raft::machine::channel::ActFields;
 use accord_raft::machine::channel::ActRejection;
 use accord_raft::machine::channel::ChangeRejection;
 use accord_raft::machine::channel::Outcome;
+use accord_raft::machine::directory::STEPS_LEVEL;
 use axum::http::StatusCode;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::agents::within;
 use super::app::App;
 use super::app::Phase;
 use crate::access::Caller;
@@ -43,6 +46,11 @@ const LEASE_LOST: Kind = Kind::new(
 );
 /// The longest wait of a claim. Proxies close requests that are silent for much longer.
 const WAIT_MS_MAX: u64 = 60_000;
+const WAIT_KEY_BYTES_MAX: usize = 256;
+const STEP_NAME_BYTES_MAX: usize = 1_024;
+const STEP_BYTES_MAX: usize = 256 << 10;
+/// The maximum size of one action's steps, checkpoint, key and detail. With a question, they must fit one command.
+const SAVED_BYTES_MAX: usize = 576 << 10;
 
 /// Waits for a job of an agent, and claims it. Returns `None` if none is ready in time.
 pub async fn claim(
@@ -51,18 +59,14 @@ pub async fn claim(
     (scope, name): (Scope, &str),
     wait_ms: u64,
     lease_ms: Option<u64>,
+    reads_steps: bool,
 ) -> Result<Option<Assignment>, Problem> {
     if wait_ms > WAIT_MS_MAX {
         return Err(Problem::bad_request(format!(
             "The field \"wait_ms\" must be at most {WAIT_MS_MAX}."
         )));
     }
-    if lease_ms.is_some_and(|it| !LEASE_MS.contains(&it)) {
-        let (least, most) = LEASE_MS.into_inner();
-        return Err(Problem::bad_request(format!(
-            "The field \"lease_ms\" must be between {least} and {most}."
-        )));
-    }
+    within("lease_ms", lease_ms, LEASE_MS)?;
     super::agents::require_level(app).await?;
     let deadline = Instant::now() + Duration::from_millis(wait_ms).max(claim::CLAIM_WAIT_MIN);
     let not_a_worker =
@@ -86,6 +90,7 @@ pub async fn claim(
         agent.topic().ok_or_else(not_a_worker)?;
         let worker = Worker {
             lease_ms,
+            reads_steps,
             may_impersonate: caller.may_impersonate(&app.access, ticket.channel.object().scope()),
         };
         let bytes_max = app.limits.message_bytes_max;
@@ -115,9 +120,24 @@ pub async fn held_job(app: &App, ids: JobIds, lease: Lease) -> Result<HeldJob, P
     Ok(held)
 }
 
-pub async fn act(app: &App, held: &HeldJob, action: JobAction<'_>) -> Result<Outcome, Problem> {
-    check_sizes(app, held, action).await?;
-    let outcome = match (Box::pin(app.node.act(held, action)).await, action) {
+pub async fn act(
+    app: &App,
+    held: &HeldJob,
+    action: JobAction<'_>,
+    fields: ActFields<'_>,
+) -> Result<Outcome, Problem> {
+    if let JobAction::Wait {
+        for_ms: Some(_), ..
+    } = action
+    {
+        require_steps_level(app).await?;
+    }
+    check_sizes(app, held, action, &fields).await?;
+    let began_ms = app.node.now_ms();
+    let outcome = match (
+        Box::pin(app.node.act_with(held, action, fields)).await,
+        action,
+    ) {
         (
             Err(ExecuteError::Rejected(ActRejection::State(rejection))),
             JobAction::Complete {
@@ -136,6 +156,12 @@ pub async fn act(app: &App, held: &HeldJob, action: JobAction<'_>) -> Result<Out
             JobAction::Append { text, .. },
         ) => broadcast(app, held, offset, text),
         (Outcome::Ended { .. }, _) => end_deltas(app, held, Ended::Done),
+        // A repeat has the time of the first release, and must not end the next worker's deltas.
+        (Outcome::Retrying { until_ms }, JobAction::Release { checkpoint })
+            if until_ms >= began_ms && !held.detail.work.keeps_text_on_release(checkpoint) =>
+        {
+            end_deltas(app, held, Ended::Stopped);
+        }
         _ => {}
     }
     if let (Outcome::Ended { .. }, Some(counters)) =
@@ -151,13 +177,28 @@ pub async fn fail(
     held: &HeldJob,
     error: String,
     retries: bool,
+    retry_after_ms: Option<u64>,
+    fields: ActFields<'_>,
 ) -> Result<Outcome, Problem> {
+    if within(
+        "retry_after_ms",
+        retry_after_ms,
+        0..=accord_raft::RETRY_MS_MAX,
+    )?
+    .is_some()
+    {
+        require_steps_level(app).await?;
+    }
+    check_saved(None, &fields)?;
+    let delay_min = Duration::from_millis(retry_after_ms.unwrap_or(0));
     let failure = Failure {
         reason: Some(error),
         is_transient: retries,
         ..Failure::new(FailureKind::Internal, "the agent reported an error")
     };
-    let failing = app.agents.fail(&app.node, held, &failure);
+    let failing = app
+        .agents
+        .fail(&app.node, held, &failure, delay_min, fields);
     let outcome = Box::pin(failing).await.map_err(problem_of)?;
     let is_over = matches!(outcome, Outcome::Ended { .. });
     end_deltas(app, held, if is_over { Ended::Done } else { Ended::Retry });
@@ -167,10 +208,23 @@ pub async fn fail(
     Ok(outcome)
 }
 
-async fn check_sizes(app: &App, held: &HeldJob, action: JobAction<'_>) -> Result<(), Problem> {
+/// Checks the level for a field that the node converts, and so leaves no trace in the command.
+async fn require_steps_level(app: &App) -> Result<(), Problem> {
+    let checked = app.node.require_level(STEPS_LEVEL).await;
+    checked.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
+}
+
+async fn check_sizes(
+    app: &App,
+    held: &HeldJob,
+    action: JobAction<'_>,
+    fields: &ActFields<'_>,
+) -> Result<(), Problem> {
     let bytes = |text: Option<&str>| text.map_or(0, str::len);
     let (checkpoint, message_bytes) = match action {
-        JobAction::Heartbeat { checkpoint, .. } => (checkpoint, 0),
+        JobAction::Heartbeat { checkpoint, .. } | JobAction::Release { checkpoint } => {
+            (checkpoint, 0)
+        }
         JobAction::Append { text, .. } => (None, text.len()),
         JobAction::Wait {
             checkpoint,
@@ -194,27 +248,41 @@ async fn check_sizes(app: &App, held: &HeldJob, action: JobAction<'_>) -> Result
         JobAction::Complete { text, data, .. } => (None, bytes(text) + bytes(data)),
         JobAction::Retry { .. } | JobAction::Fail { .. } => (None, 0),
     };
-    let limits = [
-        (
-            "A checkpoint",
-            bytes(checkpoint),
-            channel::CHECKPOINT_BYTES_MAX,
-        ),
-        (
-            "An append, or a message with its data,",
-            message_bytes,
-            app.limits.message_bytes_max,
-        ),
-    ];
-    match limits.into_iter().find(|(_, bytes, limit)| bytes > limit) {
-        Some((what, bytes, limit)) => Err(Problem::new(
-            Kind::TOO_LARGE,
-            format!(
-                "{what} must have at most {limit} bytes, but this one has {bytes}; nothing was written."
-            ),
-        )),
-        None => Ok(()),
+    check_saved(checkpoint, fields)?;
+    let what = "An append, or a message with its data,";
+    check_size(what, message_bytes, app.limits.message_bytes_max)
+}
+
+fn check_saved(checkpoint: Option<&str>, fields: &ActFields<'_>) -> Result<(), Problem> {
+    if fields.key.is_some_and(|key| key.len() > WAIT_KEY_BYTES_MAX) {
+        return Err(Problem::bad_request(format!(
+            "The field \"key\" must have at most {WAIT_KEY_BYTES_MAX} bytes."
+        )));
     }
+    if fields.steps.len() > channel::STEPS_MAX {
+        return Err(ActRejection::StepsFull.into());
+    }
+    for (name, value) in &fields.steps {
+        if name.len() > STEP_NAME_BYTES_MAX {
+            return Err(Problem::bad_request(format!(
+                "The name of a step must have at most {STEP_NAME_BYTES_MAX} bytes."
+            )));
+        }
+        check_size("A step", value.len(), STEP_BYTES_MAX)?;
+    }
+    let bytes = checkpoint.map_or(0, str::len);
+    check_size("A checkpoint", bytes, channel::CHECKPOINT_BYTES_MAX)?;
+    check_size("An action", bytes + fields.text_bytes(), SAVED_BYTES_MAX)
+}
+
+fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Problem> {
+    if bytes <= limit {
+        return Ok(());
+    }
+    let detail = format!(
+        "{what} must have at most {limit} bytes, but this one has {bytes}; nothing was written."
+    );
+    Err(Problem::new(Kind::TOO_LARGE, detail))
 }
 
 /// Shows an append to a draft to the channel's readers.
@@ -278,6 +346,18 @@ impl From<ActRejection> for Problem {
                 "A job can wait {} times; nothing was written.",
                 channel::WAITS_MAX
             )),
+            ActRejection::TooManyReleases => too_many(format!(
+                "A job can be released {} times; nothing was written.",
+                channel::RELEASES_MAX
+            )),
+            ActRejection::StepsFull => Problem::new(
+                Kind::TOO_LARGE,
+                format!(
+                    "A job can save {} steps with {} bytes in all; nothing was written.",
+                    channel::STEPS_MAX,
+                    channel::STEPS_BYTES_MAX
+                ),
+            ),
             ActRejection::NoStateAccess | ActRejection::State(_) => Problem::new(
                 Kind::FORBIDDEN,
                 "This job cannot write the state: a webhook needs state = true, and a direct conversation must have \

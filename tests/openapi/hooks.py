@@ -338,6 +338,8 @@ def after_call(context, case, response):
             spare.cache_clear()
         if operation_id(case) in ("pauseJob", "releaseJob", "completeJob", "failJob"):
             held_job.cache_clear()
+        if operation_id(case).startswith("extend"):
+            receipts_for.cache_clear()
         if operation_id(case).startswith("claim") and is_json:
             command.cache_clear()
         with open("succeeded.txt", "a") as file:

@@ -16,6 +16,9 @@ from description import DOCUMENT, OPERATIONS, resolve
 Route = tuple[str, str]
 # Servers and channels are slow to create, so only these operations get new ones after each success.
 USED_UP = {
+    # An extension can shorten the lease.
+    "extendClusterBatches": ["channel", "receipt"],
+    "extendServerBatches": ["channel", "receipt"],
     "deleteServer": ["server"],
     "deleteChannel": ["channel"],
     "postMessage": ["channel"],

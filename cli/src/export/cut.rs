@@ -198,13 +198,15 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
                 "edited_at",
                 "streaming",
                 "interrupted",
+                "failed",
+                "truncated",
             ]
         }
         "appended" => {
             let text = get::<String>(message, "message")? + &get::<String>(change, "text")?;
             set(message, "message", &text)?;
             match get(change, "end")? {
-                true => &["streaming", "interrupted"],
+                true => &["streaming", "interrupted", "failed", "truncated"],
                 false => &[],
             }
         }

@@ -36,6 +36,8 @@ const MODEL_CHARS_MAX: usize = 200;
 pub const CONTEXT_MESSAGES_MAX: usize = 200;
 /// The allowed lengths of a lease.
 pub const LEASE_MS: RangeInclusive<u64> = 100..=LEASE_MS_MAX;
+/// The valid values of `attempts_max`.
+pub const ATTEMPTS: RangeInclusive<u32> = 1..=100;
 /// The default lengths of a lease. A worker's library sends heartbeats, but a webhook's service may send none.
 const WORKER_LEASE_MS: u64 = 30_000;
 const WEBHOOK_LEASE_MS: u64 = 300_000;
@@ -491,7 +493,7 @@ fn retry(keys: &KeyValidator<'_>, section: &AgentSection) -> Result<RetryPolicy,
         backoff..=accord_raft::RETRY_MS_MAX,
     )?;
     Ok(RetryPolicy {
-        attempts_max: keys.number("attempts_max", section.attempts_max, 8, 1..=100)?,
+        attempts_max: keys.number("attempts_max", section.attempts_max, 8, ATTEMPTS)?,
         backoff: Duration::from_millis(backoff),
         backoff_max: Duration::from_millis(most),
     })

@@ -38,11 +38,29 @@ pub enum SecretError {
     TooLong(PathBuf),
     #[error("{0} contains characters that are not allowed in an HTTP header")]
     NotVisible(String),
+    #[error("{0} has more than two lines")]
+    TooManyLines(String),
 }
 
 impl SecretSource {
     pub fn read(&self) -> Result<Secret, SecretError> {
-        let text = match self {
+        Secret::parse(&self.text()?, &self.to_string())
+    }
+
+    /// Reads a webhook's signing secret. During a rotation, a second line holds another one.
+    pub fn read_signing(&self) -> Result<Secret, SecretError> {
+        let (text, origin) = (self.text()?, self.to_string());
+        let lines = text.trim_end_matches(['\r', '\n']).split('\n');
+        let secrets = lines.map(|line| Secret::parse(line, &origin).map(|it| it.0));
+        let secrets: Vec<_> = secrets.collect::<Result<_, _>>()?;
+        match secrets.len() {
+            ..=2 => Ok(Secret(secrets.join("\n"))),
+            _ => Err(SecretError::TooManyLines(origin)),
+        }
+    }
+
+    fn text(&self) -> Result<String, SecretError> {
+        Ok(match self {
             SecretSource::Variable(name) => std::env::var(name).map_err(|error| match error {
                 std::env::VarError::NotPresent => SecretError::NoVariable(name.clone()),
                 std::env::VarError::NotUnicode(_) => SecretError::NotUtf8(name.clone()),
@@ -58,8 +76,7 @@ impl SecretSource {
                 }
                 std::fs::read_to_string(path).map_err(error)?
             }
-        };
-        Secret::parse(&text, &self.to_string())
+        })
     }
 }
 
@@ -131,6 +148,22 @@ mod tests {
         }
         std::fs::write(&path, vec![b'a'; 17 << 10]).unwrap();
         assert!(source.read().is_err());
+    }
+
+    #[test]
+    fn a_signing_secret_has_one_or_two_lines() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        for (text, expected) in [
+            ("a\n\n", Some("a")),
+            ("a\r\nb\r\n", Some("a\nb")),
+            ("\nb", None),
+            ("a\nb\nc", None),
+        ] {
+            std::fs::write(&path, text).unwrap();
+            let secret = SecretSource::File(path.clone()).read_signing().ok();
+            assert_eq!(secret.as_ref().map(Secret::expose), expected);
+        }
     }
 
     #[test]

@@ -9,9 +9,11 @@ use accord_raft::HeldJob;
 use accord_raft::JobAction;
 use accord_raft::JobError;
 use accord_raft::Node;
+use accord_raft::machine::channel::ActFields;
 use accord_raft::machine::channel::ActRejection;
 use accord_raft::machine::channel::JobRejection;
 use accord_raft::machine::channel::Usage;
+use accord_raft::machine::directory::STEPS_LEVEL;
 use tokio::sync::Notify;
 
 use super::WriteKind;
@@ -24,6 +26,8 @@ use crate::agents::state::failure_of;
 
 /// The minimum interval between the appends of a reply. Each is a commit, and readers find this rate smooth.
 const APPEND_INTERVAL: Duration = Duration::from_millis(50);
+/// The maximum size of an answer that replaces retracted text. It must fit one command.
+const REPLACEMENT_BYTES_MAX: usize = 512 << 10;
 
 /// An agent's complete answer.
 pub(super) struct Answer {
@@ -31,6 +35,7 @@ pub(super) struct Answer {
     pub(super) data: Option<String>,
     pub(super) transaction: Option<ProposedTransaction>,
     pub(super) usage: Option<Usage>,
+    pub(super) is_truncated: bool,
 }
 
 /// The reason why an attempt did not end its job with a reply.
@@ -48,6 +53,8 @@ pub(super) struct Writer<'a> {
     appends: u64,
     /// The number of the answer's bytes that are appended.
     bytes: usize,
+    /// Whether the agent has retracted some of those bytes.
+    is_retracted: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -59,6 +66,7 @@ impl<'a> Writer<'a> {
             append_bytes_max: message_bytes_max.max(4),
             appends: 0,
             bytes: 0,
+            is_retracted: false,
         }
     }
 
@@ -86,19 +94,25 @@ impl<'a> Writer<'a> {
                     () = partial.changed() => {}
                 }
                 let next = tokio::time::Instant::now() + APPEND_INTERVAL;
-                self.append(&partial.text_from(self.bytes)).await?;
+                self.append(&partial.take_all()).await?;
                 if tokio::time::timeout_at(next, done.notified()).await.is_ok() {
                     return Ok(());
                 }
             }
         };
         let (result, ()) = tokio::try_join!(ask, write)?;
+        self.is_retracted = partial.is_sent_text_retracted();
         result.map_err(Unfinished::Failed)
     }
 
     /// Ends the job. An answer that arrived at once and fits one message is posted whole.
     pub(super) async fn complete(&mut self, answer: &Answer) -> Result<(), Unfinished> {
-        let is_whole = self.bytes == 0 && answer.text.len() <= self.append_bytes_max;
+        if self.is_retracted && answer.text.len() > REPLACEMENT_BYTES_MAX {
+            let detail = "the corrected answer is too long";
+            return Err(Failure::new(FailureKind::Cut, detail).into());
+        }
+        let is_whole =
+            self.is_retracted || self.bytes == 0 && answer.text.len() <= self.append_bytes_max;
         if !is_whole {
             self.append(&answer.text[self.bytes..]).await?;
         }
@@ -109,7 +123,11 @@ impl<'a> Writer<'a> {
             transaction: proposed.map(|it| &it.transaction),
             usage: answer.usage,
         };
-        match (self.act(action).await, proposed) {
+        let fields = ActFields {
+            is_truncated: answer.is_truncated && self.node.feature_level() >= STEPS_LEVEL,
+            ..ActFields::default()
+        };
+        match (self.act_with(action, fields).await, proposed) {
             (Err(ExecuteError::Rejected(ActRejection::State(rejection))), Some(proposed)) => Err(
                 Unfinished::Failed(failure_of(&rejection, proposed.state_at)),
             ),
@@ -172,7 +190,11 @@ impl<'a> Writer<'a> {
     }
 
     async fn act(&self, action: JobAction<'_>) -> Result<(), ActError> {
-        let act = || Box::pin(self.node.act(self.held, action));
+        self.act_with(action, ActFields::default()).await
+    }
+
+    async fn act_with(&self, action: JobAction<'_>, fields: ActFields<'_>) -> Result<(), ActError> {
+        let act = || Box::pin(self.node.act_with(self.held, action, fields.clone()));
         retry_write(WriteKind::AttemptResult, act).await.map(drop)
     }
 }

@@ -37,7 +37,6 @@ use crate::parse::object;
 use crate::parse::transaction::TransactionFields;
 use crate::parse::unused::WithUnused;
 use stream::Format;
-use stream::Reader;
 
 /// The maximum size of a JSON response.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -148,16 +147,8 @@ impl Webhook {
             return Ok(accepted);
         }
         if let MediaType::Streamed(format) = MediaType::of(&response.media_type())? {
-            let mut reader = Reader::new(format);
-            while let Some(chunk) = response.chunk().await? {
-                if reader.take(&chunk, partial)? {
-                    break;
-                }
-                if !partial.is_blank() {
-                    response.mark_started();
-                }
-            }
-            return reader.finish(partial).map(|()| Attachments::default());
+            stream::read(format, &mut response, partial).await?;
+            return Ok(Attachments::default());
         }
         let body = response.read_to_end(RESPONSE_BYTES_MAX).await?;
         // A receipt such as `{"ok":true}` is no answer.

@@ -195,3 +195,32 @@ fn a_ban_ends_the_jobs_of_a_user_or_an_agent() {
         assert_eq!(states(&it, channel).await, ["cancelled"; 4]);
     });
 }
+
+#[test]
+fn only_workers_and_managers_see_the_detail_of_a_failure() {
+    run(60, async {
+        let it = open_team(1).await;
+        let (server, ada, worker) = (&it.channel.server, it.user(1, "ada"), it.user(1, "runner"));
+        let bot = define(&it, "bot", json!({})).await;
+        let grant = format!("/api/servers/{server}/grants/runner");
+        it.rule("PUT", &grant, &["read", "work"]).await;
+        let direct = open_direct(&ada, server, &["bot"]).await;
+        let readers = [
+            (&ada, None),
+            (&worker, Some("why")),
+            (&it.admin, Some("why")),
+        ];
+        for (channel, readers) in [(&it.channel, &readers[..]), (&direct, &readers[..1])] {
+            assert_eq!(say(&ada, channel, "/bot go").await, 201);
+            let held = Held::claim(&worker, &bot, HOUR_MS).await;
+            let failure = json!({ "error": "broken", "detail": "why", "retry": false });
+            held.act(&worker, "fail", failure).await;
+            for (api, expected) in readers {
+                let job = ok(api, "GET", &held.path, Value::Null).await;
+                assert_eq!(job["last_error_detail"].as_str(), *expected);
+                let list = format!("{}/jobs", channel.path());
+                assert_eq!(ok(api, "GET", &list, Value::Null).await[0], job);
+            }
+        }
+    });
+}

@@ -11,6 +11,7 @@ mod failures;
 mod later;
 mod replies;
 pub mod stage;
+mod steps;
 mod streamed;
 mod streaming;
 pub mod workers;

@@ -84,13 +84,13 @@ impl Held {
     }
 }
 
-async fn send(api: &Api, method: &str, target: &str, body: &Value) -> Response {
+pub(super) async fn send(api: &Api, method: &str, target: &str, body: &Value) -> Response {
     api.send(method, target, &[JSON], body.to_string())
         .await
         .unwrap()
 }
 
-async fn cluster(nodes: u64, agents: &str) -> Cluster {
+pub(super) async fn cluster(nodes: u64, agents: &str) -> Cluster {
     let extra = format!("{}{agents}", super::BUILTIN);
     started(ClusterOptions {
         extra,
@@ -110,7 +110,7 @@ pub(super) async fn room_with_bot(cluster: &Cluster, mut definition: Value) -> (
     (Room { api, channel }, agent)
 }
 
-async fn assert_no_job(api: &Api, agent: &str) {
+pub(super) async fn assert_no_job(api: &Api, agent: &str) {
     let response = send(api, "POST", &format!("{agent}/claim"), &json!({})).await;
     assert_eq!(response.status, 204, "{}", response.text());
 }

@@ -128,6 +128,7 @@ pub(crate) fn handlers() -> Handlers<Services> {
         .task(backup::wire::BeginSkipping, backup::holder::Holder::begin_skipping)
         .inline(users::progress::ReadDeletionScan, users::progress::DeletionScans::serve)
         .task(safety::shared::CheckSafety, safety::Safety::serve)
+        .inline(subscriptions::control::ControlBatches, subscriptions::control::serve)
 }
 
 /// The service that the transport calls for requests and link events.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_machine::channel::Act;
+use accord_machine::channel::ActFields;
 use accord_machine::channel::ActRejection;
 use accord_machine::channel::Action;
 use accord_machine::channel::AgentMessage;
@@ -15,6 +16,7 @@ use accord_machine::channel::LeaseHash;
 use accord_machine::channel::Outcome;
 use accord_machine::channel::Terms;
 use accord_machine::channel::WAIT_MS_MAX;
+use accord_machine::directory::STEPS_LEVEL;
 use accord_machine::directory::WORK_LEVEL;
 use accord_machine::directory::rules::Scope;
 use accord_machine::reply_id;
@@ -152,6 +154,19 @@ impl Node {
     /// # Errors
     /// See [`ActError`].
     pub async fn act(&self, held: &HeldJob, action: JobAction<'_>) -> Result<Outcome, ActError> {
+        self.act_with(held, action, ActFields::default()).await
+    }
+
+    /// Like [`Node::act`], with the fields that need feature level 12.
+    ///
+    /// # Errors
+    /// See [`ActError`].
+    pub async fn act_with(
+        &self,
+        held: &HeldJob,
+        action: JobAction<'_>,
+        mut fields: ActFields<'_>,
+    ) -> Result<Outcome, ActError> {
         let (channel, detail, now_ms) = (&held.channel, &held.detail, self.now_ms());
         let message = |AgentText { text, data }, role| AgentMessage {
             id: reply_id::mint(
@@ -167,12 +182,17 @@ impl Node {
             thread: detail.work.thread,
         };
         let lease = self.lease_hash(channel, Uuid::from_bytes(detail.id), held.lease);
-        let fingerprint = fingerprint(&lease, held.lease, action);
+        let fingerprint = fingerprint(&lease, held.lease, action, &fields);
+        if let JobAction::Fail { .. } = action {
+            fields.steps.clear();
+            fields.is_failed = self.feature_level() >= STEPS_LEVEL;
+        }
         let act = |action| Act {
             job: detail.id,
             lease,
             fingerprint,
             now_ms,
+            fields: Box::new(fields.clone()),
             is_runner: held.is_runner,
             action: Box::new(action),
         };
@@ -195,10 +215,12 @@ impl Node {
             JobAction::Wait {
                 checkpoint,
                 until_ms,
+                for_ms,
                 question,
             } => Action::Wait {
                 checkpoint,
                 until_ms: until_ms
+                    .or(for_ms.map(|it| now_ms.saturating_add(it)))
                     .unwrap_or(u64::MAX)
                     .clamp(now_ms, now_ms + WAIT_MS_MAX),
                 question: question.map(|question| message(question, Role::Question)),
@@ -221,6 +243,7 @@ impl Node {
                     usage,
                 }
             }
+            JobAction::Release { checkpoint } => Action::Release { checkpoint },
             JobAction::Retry { after, reason } => {
                 let after_ms = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
                 let until_ms = now_ms + after_ms.min(RETRY_MS_MAX);
@@ -248,6 +271,23 @@ impl Node {
         );
         let found = found.await.map_err(not_read)?;
         Ok(found.map(|detail| detail.draft).unwrap_or_default())
+    }
+
+    /// Returns the name and the value of each saved step.
+    ///
+    /// # Errors
+    /// `NotFound` if the job has ended since its claim, or any error of a read.
+    pub async fn job_steps(&self, held: &HeldJob) -> Result<Vec<(String, String)>, ReadError> {
+        let what = AgendaQuery::Steps {
+            seq: held.lease.seq,
+        };
+        let found = self.agenda(&held.channel, Consistency::Linearizable, what);
+        match found.await? {
+            QueryResult::Steps(steps) if steps.len() >= held.detail.work.fields.steps.count => {
+                Ok(steps)
+            }
+            _ => Err(ReadError::NotFound),
+        }
     }
 
     /// Cancels the unfinished jobs that have this name in a scope, after its ban or its agent's deletion. It waits for a
@@ -345,16 +385,27 @@ impl Node {
 
 /// Hashes what the holder has asked for, without the times that this node adds. The secret keeps the stored result from
 /// revealing a text.
-fn fingerprint(lease_hash: &LeaseHash, lease: Lease, action: JobAction<'_>) -> [u8; 16] {
-    let key = (lease_hash, lease.secret);
+fn fingerprint(
+    lease_hash: &LeaseHash,
+    lease: Lease,
+    action: JobAction<'_>,
+    fields: &ActFields<'_>,
+) -> [u8; 16] {
+    // Default fields take no bytes, so a released node computes the same hash.
+    let key = (lease_hash, lease.secret, fields);
     match action {
         // These end no lease, so no result is stored for them.
         JobAction::Heartbeat { .. } | JobAction::Append { .. } => [0; 16],
         JobAction::Wait {
             checkpoint,
             until_ms,
+            for_ms,
             question,
-        } => hash(&(key, "wait", checkpoint, until_ms, question)),
+        } => match for_ms {
+            None => hash(&(key, "wait", checkpoint, until_ms, question)),
+            Some(for_ms) => hash(&(key, "wait for", checkpoint, for_ms, question)),
+        },
+        JobAction::Release { checkpoint } => hash(&(key, "release", checkpoint)),
         JobAction::Complete {
             text,
             data,

@@ -213,8 +213,9 @@ pub trait Executor: Send + Sync + 'static {
     }
 
     /// Whether a job of this agent is offered only after the agent's earlier jobs in its channel have ended.
-    fn is_serial(&self, _agent: &str) -> bool {
-        false
+    /// `None` if the agent cannot be read yet.
+    fn is_serial(&self, _channel: &Channel, _agent: &str) -> Option<bool> {
+        Some(false)
     }
 }
 

@@ -124,8 +124,9 @@ pub enum JobAction<'a> {
     },
     Wait {
         checkpoint: Option<&'a str>,
-        /// `None` is the longest wait.
+        /// Without this time and `for_ms`, the wait is the longest.
         until_ms: Option<u64>,
+        for_ms: Option<u64>,
         question: Option<AgentText<'a>>,
     },
     Complete {
@@ -142,6 +143,9 @@ pub enum JobAction<'a> {
     Fail {
         notice: &'a str,
         reason: &'a str,
+    },
+    Release {
+        checkpoint: Option<&'a str>,
     },
 }
 

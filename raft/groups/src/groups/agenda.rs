@@ -88,6 +88,10 @@ fn find(replica: &Replica, what: &AgendaQuery) -> Result<QueryResult, ReadError>
                 found.map_err(storage_error)?.map(Box::new),
             ))
         }
+        AgendaQuery::Steps { seq } => {
+            let found = channel::job_steps(&replica.rows, *seq);
+            found.map(QueryResult::Steps).map_err(storage_error)
+        }
         AgendaQuery::Shrinks(edit) => {
             let shrinks = message(replica, edit.seq)?.is_some_and(|it| edit.shrinks(&it));
             Ok(QueryResult::Checked(shrinks))

@@ -134,6 +134,10 @@ pub enum AgendaQuery {
     },
     /// Checks whether an acknowledgement needs no write. It needs feature level 11.
     IsStored(Acknowledge),
+    /// Reads a job's steps. It needs feature level 12.
+    Steps {
+        seq: u64,
+    },
 }
 
 /// The wire form of [`JobKind`].
@@ -155,6 +159,7 @@ pub enum QueryResult {
     Recalled(Option<Response>),
     Checked(bool),
     Detail(Option<Box<JobDetail>>),
+    Steps(Vec<(String, String)>),
 }
 
 #[derive(Encode, Decode)]
@@ -184,6 +189,7 @@ enum AgendaResponse {
         next: Option<u64>,
     },
     Detail(Option<Box<JobDetail>>),
+    Steps(Vec<(String, String)>),
 }
 
 #[derive(Encode, Decode)]
@@ -251,6 +257,7 @@ fn encode_response(result: Result<QueryResult, ReadError>) -> Bytes {
             AgendaResponse::ExtendedJobs { jobs, next }
         }
         Ok(QueryResult::Detail(detail)) => AgendaResponse::Detail(detail),
+        Ok(QueryResult::Steps(steps)) => AgendaResponse::Steps(steps),
         Ok(QueryResult::Jobs(page)) => AgendaResponse::Jobs {
             jobs: page.items.into_iter().map(wire_job).collect(),
             next: page.next,
@@ -273,6 +280,7 @@ fn decode_response(body: &[u8]) -> Result<QueryResult, ReadError> {
         AgendaResponse::Jobs { jobs, next } => page(jobs.into_iter().map(|it| (it, None)), next),
         AgendaResponse::ExtendedJobs { jobs, next } => page(jobs.into_iter(), next),
         AgendaResponse::Detail(detail) => Ok(QueryResult::Detail(detail)),
+        AgendaResponse::Steps(steps) => Ok(QueryResult::Steps(steps)),
         AgendaResponse::Scheduled { messages, next } => {
             let plain = messages
                 .into_iter()

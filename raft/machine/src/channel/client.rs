@@ -78,6 +78,7 @@ impl Client {
                 text,
                 data,
                 edited_ms,
+                ..
             } => {
                 (message.body, details.data, details.edited_ms) = (text, data, Some(edited_ms));
             }
@@ -126,7 +127,13 @@ impl Client {
                 }
                 reactions.retain(|it| it.count > 0);
             }
-            ChangeKind::Appended { text, is_end, .. } => {
+            ChangeKind::Appended {
+                text,
+                marks,
+                is_end,
+                ..
+            } => {
+                details.marks = marks;
                 message.body = format!("{}{text}", message.body).into();
                 details.is_streaming = !is_end;
             }

@@ -64,20 +64,16 @@ impl Command<'_> {
             | Command::Fail(_)
             | Command::ExtendedFail(_) => Some(reply(0)),
             Command::Act(act) => match &*act.action {
-                Action::Heartbeat {
-                    checkpoint: None, ..
-                }
-                | Action::Retry { .. } => None,
-                Action::Heartbeat { .. } | Action::Wait { .. } => {
+                Action::Retry { .. } if act.fields.steps.is_empty() => None,
+                Action::Heartbeat { .. } | Action::Wait { .. } | Action::Release { .. } => {
                     let message_bytes = self.message_bytes().unwrap_or(0);
-                    Some(demand(message_bytes, act.action.state_bytes()))
-                        .filter(|it| it.written_bytes > 0)
+                    Some(demand(message_bytes, act.state_bytes())).filter(|it| it.written_bytes > 0)
                 }
                 Action::Append { text, .. } => Some(Demand {
                     is_refusable: false,
                     ..demand(text.len() as u64, 0)
                 }),
-                action => Some(reply(action.state_bytes())),
+                _ => Some(reply(act.state_bytes())),
             },
             Command::ReplyWithState(it) => Some(reply(it.transaction.text_bytes())),
             Command::Edit(edit) | Command::CheckedEdit(Checked(edit)) => {

@@ -504,7 +504,10 @@ fn holds_or_removes_text(command: &Command<'_>) -> bool {
     if let Command::Act(act) = command {
         return !matches!(
             *act.action,
-            Action::Heartbeat { .. } | Action::Wait { question: None, .. } | Action::Retry { .. }
+            Action::Heartbeat { .. }
+                | Action::Wait { question: None, .. }
+                | Action::Retry { .. }
+                | Action::Release { .. }
         );
     }
     !matches!(
@@ -517,6 +520,7 @@ fn holds_or_removes_text(command: &Command<'_>) -> bool {
             | Command::Ban(_)
             | Command::CopyBans(_)
             | Command::Acknowledge(_)
+            | Command::PinBatch(_)
             | Command::React(_)
             | Command::RemoveReaction(_)
             | Command::Stop(_)

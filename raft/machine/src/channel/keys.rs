@@ -35,6 +35,9 @@
 //! | State | `1e` slot u8 | the cursor of a subscription, see `cursors.rs` |
 //! | State | `1f` seq u64 BE | the users whom a message mentions, see `mentions.rs` |
 //! | State | `20` user hash (16 bytes), seq u64 BE | a mention of the user: only a version byte |
+//! | State | `21` seq u64 BE, name hash (16 bytes) | the size and revision of a job's step, see `agenda/steps.rs` |
+//! | State | `22` seq u64 BE, name hash (16 bytes) | the name and value of that step |
+//! | State | `24` slot u8 | the end of a subscription's last pushed batch, see `ops/pin_batch.rs` |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -78,6 +81,9 @@ const JOB_TEXT_TAG: u8 = 0x1d;
 const CURSOR_TAG: u8 = 0x1e;
 pub(super) const MENTIONS_TAG: u8 = 0x1f;
 const MENTIONED_TAG: u8 = 0x20;
+pub(super) const STEP_HEADER_TAG: u8 = 0x21;
+pub(super) const STEP_TEXT_TAG: u8 = 0x22;
+const PINNED_BATCH_TAG: u8 = 0x24;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
 pub(super) const MESSAGE_TAGS: [u8; 7] = [
@@ -90,7 +96,7 @@ pub(super) const MESSAGE_TAGS: [u8; 7] = [
     MENTIONS_TAG,
 ];
 
-/// The hash of a username and an idempotency key.
+/// The hash of a username and an idempotency key, or of a step's name.
 pub(super) type KeyHash = [u8; 16];
 
 /// Whether a key belongs to the Raft layer, the head, a session, an index of keys or the copying of bans. These rows
@@ -140,6 +146,10 @@ pub(super) fn cursor(slot: u8) -> Vec<u8> {
     vec![CURSOR_TAG, slot]
 }
 
+pub(super) fn pinned_batch(slot: u8) -> Vec<u8> {
+    vec![PINNED_BATCH_TAG, slot]
+}
+
 pub(super) fn copied_bans() -> Vec<u8> {
     vec![COPIED_BANS_TAG]
 }
@@ -184,6 +194,10 @@ pub(super) fn job(seq: u64) -> Vec<u8> {
 
 pub(super) fn job_text(seq: u64, number: u64) -> Vec<u8> {
     pair(JOB_TEXT_TAG, seq, number)
+}
+
+pub(super) fn step(tag: u8, seq: u64, name: &KeyHash) -> Vec<u8> {
+    numbered(tag, seq, name)
 }
 
 pub(super) fn parse_job(key: &[u8]) -> Option<u64> {

@@ -8,7 +8,8 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
 use super::values::StateSnapshot;
-use crate::{Pos, Text, codec};
+use crate::directory::STEPS_LEVEL;
+use crate::{Pos, Text, codec, optional_fields};
 
 /// A committed message.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -41,6 +42,7 @@ pub struct Details {
     /// In order of first use.
     pub reactions: Vec<Reaction>,
     pub edited_ms: Option<u64>,
+    pub marks: Marks,
     pub is_deleted: bool,
     pub is_streaming: bool,
     pub is_interrupted: bool,
@@ -50,11 +52,22 @@ pub struct Details {
     pub text_updated: Option<Pos>,
 }
 
+optional_fields! {
+    /// The ways in which a job's reply is not a whole answer.
+    #[derive(Copy)]
+    pub struct Marks {
+        /// Whether the text is a failure notice.
+        [level STEPS_LEVEL, tag 1] is_failed: bool,
+        [level STEPS_LEVEL, tag 2] is_truncated: bool,
+    }
+}
+
 impl Encode for Details {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         codec::encode_added(self.mentions.as_ref(), self.data.as_ref(), encoder)?;
         let replies = ThreadRole::from(self.replies);
         (self.thread, replies, &self.reactions, self.edited_ms).encode(encoder)?;
+        self.marks.encode(encoder)?;
         (self.is_deleted, self.is_streaming, self.is_interrupted).encode(encoder)?;
         (self.updated, self.text_updated).encode(encoder)
     }
@@ -64,7 +77,7 @@ impl<C> Decode<C> for Details {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (mentions, data) = codec::decode_added(decoder, Text::decode)?;
         let (thread, role, reactions, edited_ms) = Decode::decode(decoder)?;
-        let (is_deleted, is_streaming, is_interrupted) = Decode::decode(decoder)?;
+        let (marks, is_deleted, is_streaming, is_interrupted) = Decode::decode(decoder)?;
         let (updated, text_updated) = Decode::decode(decoder)?;
         Ok(Details {
             mentions,
@@ -73,6 +86,7 @@ impl<C> Decode<C> for Details {
             replies: ThreadRole::replies(role),
             reactions,
             edited_ms,
+            marks,
             is_deleted,
             is_streaming,
             is_interrupted,
@@ -248,6 +262,7 @@ pub enum ChangeKind {
     Edited {
         text: Text,
         data: Option<Text>,
+        marks: Marks,
         edited_ms: u64,
     },
     Deleted,
@@ -261,6 +276,7 @@ pub enum ChangeKind {
     Appended {
         index: u64,
         text: Text,
+        marks: Marks,
         is_end: bool,
     },
     /// A stream was stopped or timed out. `index` is that of the append that did not come.

@@ -14,7 +14,7 @@ use std::ops::Bound;
 use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
-use super::message::{Message, Reaction, ThreadRole};
+use super::message::{Marks, Message, Reaction, ThreadRole};
 use super::{keys, mentions};
 use crate::{MachineError, Overlay, Pos, Text, View, codec};
 
@@ -65,6 +65,7 @@ pub(super) struct Body {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Stream {
     pub(super) stage: StreamStage,
+    pub(super) marks: Marks,
     /// The number of accepted appends.
     pub(super) next_index: u64,
     /// The size of the whole text.
@@ -155,6 +156,11 @@ impl MessageRow {
             .filter(|stream| stream.stage == StreamStage::Open)
     }
 
+    /// Returns the marks of a streamed reply. Any other reply has them in its log entry.
+    pub(super) fn marks(&self) -> Marks {
+        self.stream.as_ref().map(|it| it.marks).unwrap_or_default()
+    }
+
     /// Returns whether the text of the append at `pos` is still a part of the message.
     pub(super) fn keeps_append_at(&self, pos: Pos) -> bool {
         !self.is_deleted && self.edited.is_none_or(|(edited_at, _)| edited_at < pos)
@@ -222,6 +228,9 @@ impl MessageRow {
         } else if self.body != BodyPlace::Log {
             // Erasure removes the list from the log together with the replaced text.
             details.mentions = mentions::of(view, message.seq)?;
+        }
+        if self.is_deleted || stage.is_some() {
+            details.marks = self.marks();
         }
         details.replies = self.thread.replies();
         details.edited_ms = self.edited.map(|(_, edited_ms)| edited_ms);

@@ -68,9 +68,10 @@ use window::PackedKeys;
 pub use agenda::{
     AgendaSummary, AgentCallRow, CHECKPOINT_BYTES_MAX, DRAFT_APPENDS_MAX, JOBS_ENDED_AGE_MS_MAX,
     JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX, JOBS_LIVE_MAX, JOBS_MAX, JOBS_PAUSED_MAX, JobDetail, JobRow,
-    LEASE_MS_MAX, LeaseFields, LeaseHash, Outcome, Question, REASON_BYTES_MAX, SCHEDULED_MAX,
-    STREAM_IDLE_MS_MAX, STREAMS_MAX, ScheduledRow, Stage, Terms, Usage, WAIT_MS_MAX, WAITS_MAX,
-    Work, job, job_detail, jobs, next_scheduled_time, scheduled, scheduled_after, scheduled_until,
+    LEASE_MS_MAX, LeaseFields, LeaseHash, Outcome, Question, REASON_BYTES_MAX, RELEASES_MAX,
+    SCHEDULED_MAX, STEPS_BYTES_MAX, STEPS_MAX, STREAM_IDLE_MS_MAX, STREAMS_MAX, ScheduledRow,
+    Stage, StepTotals, Terms, Usage, WAIT_MS_MAX, WAITS_MAX, Work, WorkFields, job, job_detail,
+    job_steps, jobs, next_scheduled_time, scheduled, scheduled_after, scheduled_until,
     stream_deadlines,
 };
 pub use cursors::{Eras, Unread, time_after};
@@ -88,7 +89,7 @@ pub use keys::{is_idempotency_row, is_message_row};
 pub use logical_hash::LogicalHash;
 pub use merged_search::{MATCH_BYTES_MAX, Matches, MergedSearch, SearchKey, SearchQuery};
 pub use message::{
-    Change, ChangeKind, Committed, DeletedReply, Details, Event, Message, Reaction, Replies,
+    Change, ChangeKind, Committed, DeletedReply, Details, Event, Marks, Message, Reaction, Replies,
 };
 pub use ops::*;
 pub use preview::{LastMessage, PREVIEW_BYTES_MAX};

@@ -20,7 +20,7 @@ use bincode::{Decode, Encode};
 
 use super::history::{History, PageLimit};
 use super::index::{ChangeRecord, IndexRow, RecordKind, index_from, visit_commands};
-use super::message::{Change, ChangeKind, Committed};
+use super::message::{Change, ChangeKind, Committed, Marks};
 use super::message_row::MessageRow;
 use super::ops::{Action, Checked, Command, SocketAppend};
 use crate::{MachineError, Pos, Text};
@@ -222,6 +222,10 @@ impl History<'_> {
             };
             texts.remove(&slot).ok_or(row.damaged_entry())
         };
+        let marks = match kind {
+            RecordKind::Appended { is_end: false, .. } => Marks::default(),
+            _ => target.marks(),
+        };
         Ok(match (kind, target.edited) {
             (RecordKind::Deleted, _) => change(target.thread.deletion()),
             _ if target.is_deleted => None,
@@ -232,6 +236,7 @@ impl History<'_> {
                 change(ChangeKind::Edited {
                     text: body.text,
                     data: body.data,
+                    marks,
                     edited_ms,
                 })
             }
@@ -257,6 +262,7 @@ impl History<'_> {
                 change(ChangeKind::Appended {
                     index,
                     text,
+                    marks,
                     is_end,
                 })
             }
@@ -266,6 +272,7 @@ impl History<'_> {
                 change(ChangeKind::Appended {
                     index,
                     text,
+                    marks,
                     is_end,
                 })
                 .filter(|_| is_end)

@@ -1,12 +1,14 @@
 //! Leases, waits and the replies of jobs.
 
+mod steps;
+
 use accord_types::Order;
 use proptest::prelude::*;
 
 use super::client::Client;
 use super::*;
 use crate::directory::tasks::Fence;
-use crate::testing::{Replicas, encode_part};
+use crate::testing::{Replicas, Rows, encode_part};
 use crate::{Kind, OpResult, Operation, Pos, Response, SessionId, codec};
 
 const ALL: PageLimit = PageLimit {
@@ -23,6 +25,8 @@ struct Channel {
     next_command: u64,
     now_ms: u64,
     is_streamed: bool,
+    /// `None` makes the claims of feature level 11.
+    era: Option<u64>,
     published: Vec<Committed>,
     /// Every entry. The replicas keep only those that reads need.
     log: Vec<(u64, Bytes)>,
@@ -36,6 +40,7 @@ impl Channel {
             next_command: 1,
             now_ms: 1_000,
             is_streamed,
+            era: None,
             published: Vec::new(),
             log: Vec::new(),
         };
@@ -89,7 +94,7 @@ impl Channel {
             now_ms: self.now_ms,
             runner: None,
             input: None,
-            fields: LeaseFields::default(),
+            fields: LeaseFields { era: self.era },
         }))
     }
 
@@ -102,6 +107,7 @@ impl Channel {
         job: [u8; 16],
         lease: u8,
         action: Action<'_>,
+        fields: ActFields<'_>,
     ) -> Result<Outcome, ActRejection> {
         let mut fingerprint = [lease; 16];
         fingerprint[0] = codec::encode(&action)[0];
@@ -110,13 +116,14 @@ impl Channel {
             lease: [lease; 16],
             fingerprint,
             now_ms: self.now_ms,
+            fields: Box::new(fields),
             is_runner: false,
             action: Box::new(action),
         }))
     }
 
     fn act(&mut self, lease: u8, action: Action<'_>) -> Result<Outcome, ActRejection> {
-        self.act_on(JOB, lease, action)
+        self.act_on(JOB, lease, action, ActFields::default())
     }
 
     fn append(&mut self, lease: u8, index: u64, text: &str) -> Result<(), ActRejection> {
@@ -164,8 +171,28 @@ impl Channel {
         answer.body.to_string()
     }
 
+    /// Returns the rows and the whole log after erasure.
+    fn erased(&self) -> Rows {
+        let mut rows = self.replicas.rows().clone();
+        rows.log = (1..=self.replicas.applied())
+            .map(|index| (index, Bytes::new()))
+            .collect();
+        rows.log.extend(self.log.clone());
+        let mut review = Review::default();
+        review.add(1..=self.replicas.applied(), None);
+        while !review.is_done() {
+            let blanked = review.step(&rows).unwrap();
+            rows.log.extend(blanked);
+        }
+        rows
+    }
+
     fn has_job_texts(&self) -> bool {
-        self.replicas.rows().state.keys().any(|key| key[0] == 0x1d)
+        self.replicas
+            .rows()
+            .state
+            .keys()
+            .any(|key| matches!(key[0], 0x1d | 0x21 | 0x22))
     }
 }
 
@@ -240,6 +267,7 @@ fn golden() {
             lease: [7; 16],
             fingerprint: [8; 16],
             now_ms: 5,
+            fields: Box::default(),
             is_runner: true,
             action: Box::new(action),
         });
@@ -466,6 +494,7 @@ fn paused_jobs_have_a_limit_of_their_own() {
                 lease,
                 fingerprint: lease,
                 now_ms,
+                fields: Box::default(),
                 is_runner: false,
                 action,
             }),
@@ -601,15 +630,7 @@ proptest! {
         let replaced = replacement.filter(|_| is_ended);
         prop_assert_eq!(channel.text(), replaced.unwrap_or(&expected));
 
-        let mut rows = channel.replicas.rows().clone();
-        rows.log = (1..=channel.replicas.applied()).map(|index| (index, Bytes::new())).collect();
-        rows.log.extend(channel.log.clone());
-        let mut review = Review::default();
-        review.add(1..=channel.replicas.applied(), None);
-        while !review.is_done() {
-            let blanked = review.step(&rows).unwrap();
-            rows.log.extend(blanked);
-        }
+        let rows = channel.erased();
         let holds = |text: &[u8]| rows.log.values().any(|entry| entry.windows(text.len()).any(|it| it == text));
         prop_assert!(!holds(b"qqqq") && !holds(b"secret"));
         let is_edited = is_ended && (replacement.is_some() || data.is_some());

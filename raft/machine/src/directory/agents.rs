@@ -4,8 +4,8 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::keys::{self, KeyRange};
-use super::{fingerprint, get, put, scan};
-use crate::{MachineError, Overlay, View};
+use super::{STEPS_LEVEL, fingerprint, get, put, scan};
+use crate::{MachineError, Overlay, View, optional_fields};
 
 /// The maximum number of agents of one server.
 pub const AGENTS_MAX: usize = 32;
@@ -28,8 +28,18 @@ pub struct Definition {
     pub description: Option<String>,
     pub is_streamed: bool,
     pub triggers: Triggers,
+    pub fields: AgentFields,
     pub callers: Option<Vec<String>>,
     pub calls_per_user_per_day: Option<u32>,
+}
+
+optional_fields! {
+    #[derive(Copy)]
+    pub struct AgentFields {
+        [level STEPS_LEVEL, tag 1] attempts_max: Option<u32>,
+        [level STEPS_LEVEL, tag 2] backoff_max_ms: Option<u64>,
+        [level STEPS_LEVEL, tag 3] is_serial: bool,
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -147,4 +157,34 @@ pub(super) fn remove_all(rows: &mut Overlay<'_>, server: [u8; 16]) -> Result<(),
         remove(rows, server, &agent.name);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn golden() {
+        let mut definition = Definition {
+            kind: Kind::Worker { has_state: true },
+            description: None,
+            is_streamed: true,
+            triggers: Triggers::default(),
+            fields: AgentFields::default(),
+            callers: None,
+            calls_per_user_per_day: Some(9),
+        };
+        let (start, end) = ([0, 1, 0, 1, 0, 0, 0], [0, 1, 9]);
+        assert_eq!(codec::encode(&definition), [&start[..], &end].concat());
+        definition.fields = AgentFields {
+            attempts_max: Some(30),
+            backoff_max_ms: Some(40),
+            is_serial: true,
+        };
+        let fields = [0xff, 12, 1, 1, 30, 0xff, 12, 2, 1, 40, 0xff, 12, 3, 1];
+        let bytes = codec::encode(&definition);
+        assert_eq!(bytes, [&start[..], &fields, &end].concat());
+        assert_eq!(codec::decode(&bytes), Ok(definition));
+    }
 }

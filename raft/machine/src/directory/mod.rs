@@ -112,6 +112,8 @@ pub const SUBSCRIPTIONS_LEVEL: u32 = 11;
 pub const PEOPLE_LEVEL: u32 = 11;
 /// The feature level from which jobs and scheduled messages have a [`tasks::Fence`], and leases record their era.
 pub const FENCES_LEVEL: u32 = 12;
+/// The feature level that introduced a job's steps and releases, the keys of its waits, and the marks of its reply.
+pub const STEPS_LEVEL: u32 = 12;
 /// The highest feature level whose programs open stored data without checking its level.
 pub const UNCHECKED_LEVEL_MAX: u32 = 3;
 

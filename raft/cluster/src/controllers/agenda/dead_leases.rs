@@ -109,6 +109,7 @@ fn retry(job: &JobRow, era: u64, now_ms: u64) -> Option<EncodedCommand> {
             lease: work.lease,
             fingerprint: work.lease,
             now_ms,
+            fields: Box::default(),
             is_runner: false,
             action: Box::new(Action::Retry {
                 until_ms: now_ms,

@@ -423,7 +423,16 @@ fn dispatch_jobs(
 ) -> Result<DispatchResult, ReadError> {
     let rows = channel::jobs(&replica.rows, 0, JOBS_MAX).map_err(storage_error)?;
     let live: Vec<_> = rows.into_iter().filter(|(_, row)| row.is_live()).collect();
-    let turns = serial_turns(timers, &live, now_ms);
+    let (record, mut turns) = (group.record(), first_turns(&live, now_ms));
+    let mut dispatched = DispatchResult::Nothing;
+    turns.retain(|agent, _| {
+        let is_serial = record.and_then(|channel| timers.is_serial(channel, agent));
+        // An agent that cannot be read yet may be serial, so its later jobs need another pass.
+        if is_serial.is_none() {
+            dispatched = DispatchResult::NotAll;
+        }
+        is_serial != Some(false)
+    });
     let is_in_turn = |seq: u64, row: &JobRow| turns.get(&row.agent).is_none_or(|turn| *turn == seq);
     // A job loses its turn when an earlier one ends its wait.
     let ids: BTreeSet<Uuid> = live
@@ -436,8 +445,7 @@ fn dispatch_jobs(
         return Ok(DispatchResult::Nothing);
     }
     // The record has already been looked up. It is missing only briefly, while this node's directory lags.
-    let channel = group.record().ok_or(ReadError::NoLeader)?;
-    let mut dispatched = DispatchResult::Nothing;
+    let channel = record.ok_or(ReadError::NoLeader)?;
     for (seq, row) in live {
         if !is_in_turn(seq, &row) {
             // The end of the earlier job changes the agenda, which runs this function again.
@@ -460,13 +468,13 @@ fn dispatch_jobs(
     Ok(dispatched)
 }
 
-/// Returns the job whose turn it is for each serial agent: the one in progress, or else the first that is not paused.
-fn serial_turns(timers: &Timers, live: &[(u64, JobRow)], now_ms: u64) -> BTreeMap<String, u64> {
+/// Returns the job that each agent would run if it were serial: the one in progress, or else the first that is not paused.
+fn first_turns(live: &[(u64, JobRow)], now_ms: u64) -> BTreeMap<String, u64> {
     let in_progress = live.iter().filter(|(_, row)| is_in_progress(row));
     let awake = (live.iter()).filter(|(_, row)| row.stage != Stage::Paused || row.due_ms <= now_ms);
     let mut turns = BTreeMap::new();
     for (seq, row) in in_progress.chain(awake) {
-        if timers.is_serial(&row.agent) && !turns.contains_key(&row.agent) {
+        if !turns.contains_key(&row.agent) {
             turns.insert(row.agent.clone(), *seq);
         }
     }

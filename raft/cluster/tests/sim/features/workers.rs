@@ -333,11 +333,13 @@ impl<'a> Holder<'a> {
             Action::Sleep => JobAction::Wait {
                 checkpoint: None,
                 until_ms: Some(true_ms() + delay_ms),
+                for_ms: None,
                 question: None,
             },
             Action::Ask => JobAction::Wait {
                 checkpoint: None,
                 until_ms: None,
+                for_ms: None,
                 question: Some(AgentText {
                     text: "May I?",
                     data: None,

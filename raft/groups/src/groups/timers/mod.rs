@@ -140,8 +140,8 @@ impl Timers {
     }
 
     /// See [`Executor::is_serial`].
-    pub fn is_serial(&self, agent: &str) -> bool {
-        self.executor.is_serial(agent)
+    pub fn is_serial(&self, channel: &Channel, agent: &str) -> Option<bool> {
+        self.executor.is_serial(channel, agent)
     }
 
     /// Dispatches a job to the executor. Returns whether the executor accepted it.

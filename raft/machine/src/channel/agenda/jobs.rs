@@ -11,17 +11,17 @@
 //! job can be cancelled until it ends.
 //!
 //! An attempt with a lease (`work.rs`) has two more states. It is *leased* while an outside service holds it, and
-//! *paused* while it waits for a time or a reply.
+//! *paused* while it waits for a time or a reply. A release takes the attempt back, so the next claim has its number.
 //!
 //! Invariants:
 //! - A job ends once. A reply ends the job in the same commit, so a job has at most one reply.
-//! - Each attempt has one claimant, and attempt numbers are consecutive. Only a leader of a later term can
+//! - A job has one claimant at a time, and attempt numbers are consecutive. Only a leader of a later term can
 //!   take over a running job.
 //! - A job is created only while fewer than [`JOBS_LIVE_MAX`] are unfinished and not paused. At most
 //!   [`JOBS_PAUSED_MAX`] are paused, and at most [`JOBS_ENDED_MAX`] ended jobs are retained.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
@@ -97,6 +97,10 @@ impl JobRow {
     pub(in super::super) fn is_held_by(&self, lease: &LeaseHash) -> bool {
         matches!(self.stage, Stage::Running { .. } | Stage::Leased)
             && self.work.as_ref().is_some_and(|work| work.lease == *lease)
+    }
+
+    fn take_error_detail(&mut self) -> Option<String> {
+        self.work.as_mut()?.fields.error_detail.take()
     }
 
     fn holds_back_trims(&self, clock_ms: u64) -> bool {
@@ -221,13 +225,9 @@ impl Jobs {
         live.map(|(seq, row)| (*seq, row.clone())).collect()
     }
 
-    pub(in super::super) fn find_paused(
-        &self,
-        is_wanted: impl Fn(&JobRow) -> bool,
-    ) -> Option<(u64, JobRow)> {
-        let mut all = self.paused.iter().map(|(_, seq)| (*seq, &self.rows[seq]));
-        let found = all.find(|(_, row)| is_wanted(row));
-        found.map(|(seq, row)| (seq, row.clone()))
+    /// Returns the paused jobs in order of due time.
+    pub(in super::super) fn paused(&self) -> impl Iterator<Item = (u64, &JobRow)> {
+        self.paused.iter().map(|(_, seq)| (*seq, &self.rows[seq]))
     }
 
     /// Returns the id of the unfinished job whose streamed reply is the message `seq`.
@@ -342,14 +342,33 @@ impl Jobs {
         let Some((seq, row)) = self.running(&retry.job, retry.attempt) else {
             return Err(self.stale_attempt_rejection(&retry.job));
         };
-        let row = JobRow {
+        let mut row = JobRow {
             due_ms: retry.until_ms,
             stage: Stage::Waiting,
             last_error: Some(truncate_reason(retry.reason)),
             ..row.clone()
         };
+        row.take_error_detail();
         self.set(overlay, seq, row);
         Ok(())
+    }
+
+    /// Removes the details of the errors of these commands, and returns their size.
+    pub(in super::super) fn clear_error_details(
+        &mut self,
+        overlay: &mut Overlay<'_>,
+        seqs: RangeInclusive<u64>,
+    ) -> usize {
+        let with_detail = self.rows.range(seqs).filter_map(|(seq, row)| {
+            row.work.as_ref()?.fields.error_detail.as_ref()?;
+            Some((*seq, row.clone()))
+        });
+        let mut bytes = 0;
+        for (seq, mut row) in Vec::from_iter(with_detail) {
+            bytes += row.take_error_detail().map_or(0, |it| it.len());
+            self.set(overlay, seq, row);
+        }
+        bytes
     }
 
     /// Ends a job in the given stage. The caller must first check that the job is unfinished.
@@ -540,11 +559,15 @@ fn decode_row(value: &[u8]) -> Option<JobRow> {
 
 /// Truncates a failure reason to `REASON_BYTES_MAX`, at a character boundary.
 pub(in super::super) fn truncate_reason(reason: &str) -> String {
-    let mut end = reason.len().min(REASON_BYTES_MAX);
-    while !reason.is_char_boundary(end) {
+    truncate(reason, REASON_BYTES_MAX)
+}
+
+pub(in super::super) fn truncate(text: &str, bytes_max: usize) -> String {
+    let mut end = text.len().min(bytes_max);
+    while !text.is_char_boundary(end) {
         end -= 1;
     }
-    reason[..end].to_owned()
+    text[..end].to_owned()
 }
 
 #[cfg(test)]

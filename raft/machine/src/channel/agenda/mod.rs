@@ -12,12 +12,13 @@
 
 mod jobs;
 mod scheduled;
+mod steps;
 mod streams;
 #[cfg(test)]
 mod tests;
 mod work;
 
-pub(super) use jobs::{DUE_IMMEDIATELY, Jobs, truncate_reason, without_claimant};
+pub(super) use jobs::{DUE_IMMEDIATELY, Jobs, truncate, truncate_reason, without_claimant};
 pub use jobs::{
     JOBS_ENDED_AGE_MS_MAX, JOBS_ENDED_MAX, JOBS_EXTERNAL_MAX, JOBS_LIVE_MAX, JOBS_MAX,
     JOBS_PAUSED_MAX, JobRow, REASON_BYTES_MAX, Stage, job, jobs,
@@ -28,12 +29,15 @@ pub use scheduled::{
     AgentCallRow, SCHEDULED_MAX, ScheduledRow, next_scheduled_time, scheduled, scheduled_after,
     scheduled_until,
 };
+pub(super) use steps::StepWrites;
+pub use steps::{STEPS_BYTES_MAX, STEPS_MAX, StepTotals, job_steps};
 use streams::Streams;
 pub use streams::{STREAM_IDLE_MS_MAX, STREAMS_MAX, stream_deadlines};
 pub(super) use work::draft_append;
 pub use work::{
     CHECKPOINT_BYTES_MAX, DRAFT_APPENDS_MAX, JobDetail, LEASE_MS_MAX, LeaseFields, LeaseHash,
-    Outcome, Question, Terms, Usage, WAIT_MS_MAX, WAITS_MAX, Work, job_detail,
+    Outcome, Question, RELEASES_MAX, Terms, Usage, WAIT_MS_MAX, WAITS_MAX, Work, WorkFields,
+    job_detail,
 };
 
 use super::Head;

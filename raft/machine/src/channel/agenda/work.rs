@@ -2,7 +2,7 @@
 //!
 //! A *draft* is the appended text of an answer that is not a streamed message.
 //!
-//! Invariant: a job that has ended has neither a checkpoint nor a draft.
+//! Invariant: a job that has ended has no checkpoint, draft, step or key.
 
 use std::ops::Bound;
 
@@ -11,7 +11,8 @@ use bincode::{Decode, Encode};
 
 use super::super::keys;
 use super::jobs::{Stage, job_at};
-use crate::directory::FENCES_LEVEL;
+use super::steps::StepTotals;
+use crate::directory::{FENCES_LEVEL, STEPS_LEVEL};
 use crate::{MachineError, Overlay, View, codec, optional_fields};
 
 /// The maximum size of a checkpoint.
@@ -22,6 +23,8 @@ pub const LEASE_MS_MAX: u64 = 60 * 60 * 1000;
 pub const WAIT_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 /// The maximum number of waits of one job. They use no attempts, so nothing else ends a job that loops.
 pub const WAITS_MAX: u32 = 10_000;
+/// The maximum number of releases of one job. They use no attempts either.
+pub const RELEASES_MAX: u32 = 10_000;
 /// The maximum number of appends to a draft. Each is a row, and one command deletes them all.
 pub const DRAFT_APPENDS_MAX: u64 = 16_384;
 /// The number of ended leases whose last action can be repeated.
@@ -57,7 +60,7 @@ pub struct Work {
     pub(in super::super) checkpoint_bytes: u32,
     /// The highest revision of a checkpoint under the newest lease.
     pub(in super::super) checkpoint_revision: u64,
-    pub fields: LeaseFields,
+    pub fields: WorkFields,
     /// The newest are last.
     pub(in super::super) endings: Vec<Ending>,
 }
@@ -67,6 +70,23 @@ optional_fields! {
     pub struct LeaseFields {
         /// A hash of the channel's era at the claim. Nodes refuse the lease in any other era.
         [level FENCES_LEVEL, tag 1] era: Option<u64>,
+    }
+}
+
+optional_fields! {
+    pub struct WorkFields {
+        /// See [`LeaseFields::era`]. Every claim from feature level 12 on has one.
+        [level FENCES_LEVEL, tag 1] era: Option<u64>,
+        [level STEPS_LEVEL, tag 2] steps: StepTotals,
+        /// The key of the last wait.
+        [level STEPS_LEVEL, tag 3] key: Option<String>,
+        /// The part of the last error that only workers and managers see.
+        [level STEPS_LEVEL, tag 4] error_detail: Option<String>,
+        [level STEPS_LEVEL, tag 5] releases: u32,
+        /// Whether the newest lease follows a wait, and has not acted yet.
+        [level STEPS_LEVEL, tag 6] has_just_resumed: bool,
+        /// Whether a webhook's requests have the command's revision. The first attempt decides, because retries repeat it.
+        [level STEPS_LEVEL, tag 7] sends_revision: bool,
     }
 }
 
@@ -169,6 +189,12 @@ impl Work {
     #[must_use]
     pub fn has_draft(&self) -> bool {
         self.appends.draft_bytes > 0
+    }
+
+    /// Returns whether a release with this checkpoint keeps the answer's text.
+    #[must_use]
+    pub fn keeps_text_on_release(&self, checkpoint: Option<&str>) -> bool {
+        self.fields.has_just_resumed && checkpoint.is_none()
     }
 
     pub(in super::super) fn first_outcome(&self, fingerprint: &[u8; 16]) -> Option<Outcome> {

@@ -4,22 +4,28 @@
 //! - Only the newest lease of a running or leased job changes anything, so an answer has the text of one attempt.
 //! - The commit that ends a job also adds or ends its reply.
 
+use std::collections::BTreeMap;
+
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::change::or_reject;
 use super::{Append, ChangeRejection, ChannelOp, Content, Extras, State};
 use crate::channel::agenda::{
-    self, DRAFT_APPENDS_MAX, JobRow, LeaseHash, Outcome, Question, Stage, Usage, WAITS_MAX, Work,
+    self, DRAFT_APPENDS_MAX, JobRow, LeaseHash, Outcome, Question, RELEASES_MAX, Stage, StepWrites,
+    Usage, WAITS_MAX, Work,
 };
+use crate::channel::message::Marks;
 use crate::channel::message_row::Body;
 #[cfg(feature = "planted-bugs")]
 use crate::channel::planted::is_unfenced;
 use crate::channel::values::{StateRejection, Transaction};
-use crate::directory::WORK_LEVEL;
-use crate::{ApplyResult, MachineError, Operation, Text};
+use crate::directory::{STEPS_LEVEL, WORK_LEVEL};
+use crate::{ApplyResult, MachineError, Operation, Text, codec, optional_fields};
 
 /// The most by which an append extends a lease beyond its length. Few appends then move the deadline.
 const SLACK_MS_MAX: u64 = 5_000;
+/// The maximum stored length of a failure's detail. Every later action writes it again.
+const DETAIL_BYTES_MAX: usize = 1_024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Act<'a> {
@@ -28,10 +34,41 @@ pub struct Act<'a> {
     /// A hash of the lease and the request, which identifies a repeat of the lease's last action.
     pub fingerprint: [u8; 16],
     pub now_ms: u64,
+    pub fields: Box<ActFields<'a>>,
     /// Whether the leader that runs the attempt acts, and not an outside service.
     pub is_runner: bool,
     /// Boxed, because every post is decoded into a `Command` of the largest operation's size.
     pub action: Box<Action<'a>>,
+}
+
+optional_fields! {
+    pub struct ActFields<'a> {
+        /// The values to add to the job's steps, by name.
+        [level STEPS_LEVEL, tag 1] steps: BTreeMap<&'a str, &'a str>,
+        /// Identifies a wait to the next claims.
+        [level STEPS_LEVEL, tag 2] key: Option<&'a str>,
+        /// The part of a failure's reason that only workers and managers see.
+        [level STEPS_LEVEL, tag 3] detail: Option<&'a str>,
+        /// These two become the reply's [`Marks`].
+        [level STEPS_LEVEL, tag 4] is_failed: bool,
+        [level STEPS_LEVEL, tag 5] is_truncated: bool,
+    }
+}
+
+impl ActFields<'_> {
+    /// Returns the size of the texts, which only rows need to hold.
+    #[must_use]
+    pub fn text_bytes(&self) -> usize {
+        let steps = self.steps.iter().flat_map(|(name, value)| [*name, *value]);
+        steps.chain(self.key).chain(self.detail).map(str::len).sum()
+    }
+
+    fn marks(&self) -> Marks {
+        Marks {
+            is_failed: self.is_failed,
+            is_truncated: self.is_truncated,
+        }
+    }
 }
 
 /// The position of a variant is its encoding, so add new ones at the end.
@@ -68,6 +105,10 @@ pub enum Action<'a> {
         notice: AgentMessage<'a>,
         reason: &'a str,
     },
+    /// Ends the lease without using an attempt.
+    Release {
+        checkpoint: Option<&'a str>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
@@ -101,6 +142,10 @@ pub enum ActRejection {
     NoStateAccess,
     #[error("the state has rejected the transaction")]
     State(StateRejection),
+    #[error("the job's steps would exceed their limits")]
+    StepsFull,
+    #[error("the job was released too often")]
+    TooManyReleases,
 }
 
 impl Operation for Act<'_> {
@@ -108,6 +153,14 @@ impl Operation for Act<'_> {
     const RUNS_WHILE_DRAINING: bool = true;
     type Output = Outcome;
     type Rejection = ActRejection;
+
+    fn required_level(&self) -> u32 {
+        let level = match *self.action {
+            Action::Release { .. } => STEPS_LEVEL,
+            _ => Self::LEVEL,
+        };
+        level.max(codec::fields_level(self))
+    }
 }
 
 /// A copy of a job that an action changes. It is stored only if the action is accepted, or its lease has expired.
@@ -119,7 +172,7 @@ struct Held {
 
 impl ChannelOp for Act<'_> {
     fn apply(&self, state: &mut State<'_, '_>) -> ApplyResult<Self> {
-        state.batch.transaction_bytes += self.action.state_bytes();
+        state.batch.transaction_bytes += self.state_bytes();
         let Some((seq, mut row)) =
             (state.agenda.jobs.find(&self.job)).map(|(seq, row)| (seq, row.clone()))
         else {
@@ -134,7 +187,7 @@ impl ChannelOp for Act<'_> {
         }
         let mut held = Held { seq, row, work };
         let outcome = match *self.action {
-            _ if is_current => or_reject!(self.run(state, &mut held)?),
+            _ if is_current => or_reject!(self.run_with_fields(state, &mut held)?),
             #[cfg(feature = "planted-bugs")]
             Action::Append { text, .. } if is_unfenced() && held.row.stage == Stage::Leased => {
                 let next = held.work.appends.count - held.work.appends.offset;
@@ -154,10 +207,10 @@ impl ChannelOp for Act<'_> {
         }
         row.work = Some(work);
         if !row.is_live() {
-            state.erase_job_texts(seq, &mut row);
+            state.erase_job_texts(seq, &mut row)?;
         }
         match row.stage == Stage::Paused && state.target(seq)?.is_ok_and(|it| it.is_deleted) {
-            true => state.orphan_job(seq, row),
+            true => state.orphan_job(seq, row)?,
             false => state.agenda.jobs.set(state.rows, seq, row),
         }
         Ok(Ok(outcome))
@@ -172,7 +225,10 @@ impl ChannelOp for Act<'_> {
             } => (message, Some(self.job)),
             // Clients take any reply to the command for its answer.
             Action::Wait { question, .. } => (question.as_ref()?, None),
-            Action::Heartbeat { .. } | Action::Append { .. } | Action::Retry { .. } => return None,
+            Action::Heartbeat { .. }
+            | Action::Append { .. }
+            | Action::Retry { .. }
+            | Action::Release { .. } => return None,
         };
         Some(Content {
             id: message.id,
@@ -187,13 +243,17 @@ impl ChannelOp for Act<'_> {
                 ..Extras::default()
             },
             was_scheduled: false,
+            marks: self.fields.marks(),
         })
     }
 
     fn clear_text(&mut self) {
         let clear = |message: &mut AgentMessage<'_>| (message.body, message.data) = ("", None);
         match &mut *self.action {
-            Action::Heartbeat { .. } | Action::Open(_) | Action::Retry { .. } => {}
+            Action::Heartbeat { .. }
+            | Action::Open(_)
+            | Action::Retry { .. }
+            | Action::Release { .. } => {}
             Action::Append { text, .. } => *text = "",
             Action::Wait { question, .. } => question.iter_mut().for_each(clear),
             Action::Complete { reply, .. } => clear(reply),
@@ -205,10 +265,12 @@ impl ChannelOp for Act<'_> {
     }
 
     fn clear_state(&mut self) {
+        self.fields.steps.clear();
+        (self.fields.key, self.fields.detail) = (None, None);
         match &mut *self.action {
-            Action::Heartbeat { checkpoint, .. } | Action::Wait { checkpoint, .. } => {
-                *checkpoint = None
-            }
+            Action::Heartbeat { checkpoint, .. }
+            | Action::Wait { checkpoint, .. }
+            | Action::Release { checkpoint } => *checkpoint = None,
             Action::Complete { transaction, .. } => *transaction = None,
             Action::Open(_)
             | Action::Append { .. }
@@ -220,11 +282,11 @@ impl ChannelOp for Act<'_> {
 
 impl Action<'_> {
     /// Returns the size of the checkpoint or the transaction, which only rows need to hold.
-    pub(in crate::channel) fn state_bytes(&self) -> usize {
+    fn state_bytes(&self) -> usize {
         match self {
-            Action::Heartbeat { checkpoint, .. } | Action::Wait { checkpoint, .. } => {
-                checkpoint.map_or(0, str::len)
-            }
+            Action::Heartbeat { checkpoint, .. }
+            | Action::Wait { checkpoint, .. }
+            | Action::Release { checkpoint } => checkpoint.map_or(0, str::len),
             Action::Complete { transaction, .. } => {
                 transaction.as_ref().map_or(0, Transaction::text_bytes)
             }
@@ -239,6 +301,11 @@ impl Action<'_> {
 type ActResult = Result<Result<Outcome, ActRejection>, MachineError>;
 
 impl Act<'_> {
+    /// Returns the size of all texts that only rows need to hold.
+    pub(in crate::channel) fn state_bytes(&self) -> usize {
+        self.action.state_bytes() + self.fields.text_bytes()
+    }
+
     fn is_current(&self, row: &JobRow) -> bool {
         let is_leased = row.stage == Stage::Leased;
         // Once a service works with the lease, a timeout of the leader's request must not end the attempt.
@@ -249,6 +316,31 @@ impl Act<'_> {
 
     fn has_expired(&self, row: &JobRow) -> bool {
         row.is_held_by(&self.lease) && row.stage == Stage::Leased && row.due_ms <= self.now_ms
+    }
+
+    /// Runs the action and saves its steps, or does neither.
+    fn run_with_fields(&self, state: &mut State<'_, '_>, held: &mut Held) -> ActResult {
+        let revision = match *self.action {
+            Action::Heartbeat { revision, .. } => revision,
+            _ => 0,
+        };
+        let steps = StepWrites::plan(
+            state.rows,
+            held.seq,
+            &held.work,
+            &self.fields.steps,
+            revision,
+        )?;
+        let steps = or_reject!(steps.ok_or(ActRejection::StepsFull));
+        let outcome = or_reject!(self.run(state, held)?);
+        steps.commit(state.rows, &mut held.work);
+        held.work.fields.has_just_resumed = false;
+        if self.fields.detail.is_some() && !state.target(held.seq)?.is_ok_and(|it| !it.is_deleted) {
+            held.work.fields.error_detail = None;
+        }
+        // Erasure skips the entries of messages in a channel without this flag.
+        state.head.extension.has_message_rows |= self.fields.text_bytes() > 0;
+        Ok(Ok(outcome))
     }
 
     fn run(&self, state: &mut State<'_, '_>, held: &mut Held) -> ActResult {
@@ -276,7 +368,11 @@ impl Act<'_> {
                 checkpoint,
                 until_ms,
                 question,
-            } => held.wait(state, *checkpoint, *until_ms, question.as_ref()),
+            } => {
+                held.work.fields.key = self.fields.key.map(str::to_owned);
+                held.wait(state, *checkpoint, *until_ms, question.as_ref())
+            }
+            Action::Release { checkpoint } => Ok(held.release(state, *checkpoint, self.now_ms)),
             Action::Complete {
                 reply,
                 keeps_text,
@@ -290,7 +386,8 @@ impl Act<'_> {
                     }
                     Some(it) => Some(or_reject!(it.plan(state)?.map_err(ActRejection::State))),
                 };
-                let reply = or_reject!(held.reply(state, reply, *keeps_text)?);
+                let reply =
+                    or_reject!(held.reply(state, reply, *keeps_text, self.fields.marks())?);
                 if let Some(plan) = plan {
                     plan.commit(state)?;
                 }
@@ -301,14 +398,14 @@ impl Act<'_> {
             Action::Retry { until_ms, reason } => {
                 let until_ms = *until_ms;
                 (held.row.stage, held.row.due_ms) = (Stage::Waiting, until_ms);
-                held.row.last_error = Some(agenda::truncate_reason(reason));
+                held.set_error(reason, self.fields.detail);
                 Ok(Ok(Outcome::Retrying { until_ms }))
             }
             Action::Fail { notice, reason } => {
-                let reply = or_reject!(held.reply(state, notice, false)?);
+                let reply = or_reject!(held.reply(state, notice, false, self.fields.marks())?);
                 let ended_ms = state.head.clock_ms;
                 held.row.stage = Stage::Failed { reply, ended_ms };
-                held.row.last_error = Some(agenda::truncate_reason(reason));
+                held.set_error(reason, self.fields.detail);
                 Ok(Ok(Outcome::Ended { reply }))
             }
         }
@@ -446,12 +543,47 @@ impl Held {
         Ok(Ok(Outcome::Waiting { until_ms, question }))
     }
 
+    fn release(
+        &mut self,
+        state: &mut State<'_, '_>,
+        checkpoint: Option<&str>,
+        now_ms: u64,
+    ) -> Result<Outcome, ActRejection> {
+        if self.work.fields.releases >= RELEASES_MAX {
+            return Err(ActRejection::TooManyReleases);
+        }
+        if self.work.keeps_text_on_release(checkpoint) {
+            if state.agenda.jobs.has_too_many_paused() {
+                return Err(ActRejection::TooManyWaiting);
+            }
+            self.row.stage = Stage::Paused;
+        } else {
+            // The next claim starts this attempt again, and empties its answer.
+            self.row.attempt = self.row.attempt.saturating_sub(1);
+            self.row.stage = match self.row.attempt {
+                0 => Stage::Pending,
+                _ => Stage::Waiting,
+            };
+        }
+        self.save(state, checkpoint);
+        self.work.fields.releases += 1;
+        // The time for which the job may stay unclaimed counts from its due time.
+        self.row.due_ms = now_ms;
+        Ok(Outcome::Retrying { until_ms: now_ms })
+    }
+
+    fn set_error(&mut self, reason: &str, detail: Option<&str>) {
+        self.row.last_error = Some(agenda::truncate_reason(reason));
+        self.work.fields.error_detail = detail.map(|it| agenda::truncate(it, DETAIL_BYTES_MAX));
+    }
+
     /// Adds the job's last message, or ends its streamed reply with that content. Returns its `seq`.
     fn reply(
         &self,
         state: &mut State<'_, '_>,
         message: &AgentMessage<'_>,
         keeps_text: bool,
+        marks: Marks,
     ) -> Result<Result<u64, ActRejection>, MachineError> {
         let is_empty = |text: &str| text.trim().is_empty() && message.data.is_none();
         let Some(seq) = self.work.answer else {
@@ -471,7 +603,7 @@ impl Held {
         // No read needs the text in this command.
         state.batch.transaction_bytes += message.body.len();
         let data = message.data.map(Text::from);
-        state.end_answer(seq, &streamed, Body { text, data })?;
+        state.end_answer(seq, &streamed, Body { text, data }, marks)?;
         Ok(Ok(seq))
     }
 }

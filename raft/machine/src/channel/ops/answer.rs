@@ -3,7 +3,7 @@
 //! Such a stream has no deadline, because its job ends it. Its row names no author, so no user can append to it.
 
 use super::State;
-use crate::channel::message::ChangeKind;
+use crate::channel::message::{ChangeKind, Marks};
 use crate::channel::message_row::{Body, MessageRow, Stream, StreamStage};
 use crate::{MachineError, Text};
 
@@ -46,6 +46,7 @@ impl State<'_, '_> {
         seq: u64,
         streamed: &Text,
         body: Body,
+        marks: Marks,
     ) -> Result<(), MachineError> {
         if body.text != *streamed || body.data.is_some() {
             let mut row = self.answer_row(seq)?.0;
@@ -54,6 +55,7 @@ impl State<'_, '_> {
             let edit = ChangeKind::Edited {
                 text,
                 data,
+                marks,
                 edited_ms,
             };
             self.change(seq, row, edit);
@@ -62,10 +64,12 @@ impl State<'_, '_> {
         row.set_body(self.rows, seq, body);
         if let Some(stream) = &mut row.stream {
             (stream.stage, stream.next_index) = (StreamStage::Ended, open.next_index + 1);
+            stream.marks = marks;
         }
         let end = ChangeKind::Appended {
             index: open.next_index,
             text: Text::default(),
+            marks,
             is_end: true,
         };
         self.change(seq, row, end);

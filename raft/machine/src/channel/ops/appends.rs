@@ -239,6 +239,7 @@ impl Append<'_> {
                 index,
                 text,
                 is_end,
+                ..
             } = &changes[at].kind
             && *index == self.index
         {

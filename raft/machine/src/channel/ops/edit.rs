@@ -8,7 +8,7 @@ use bincode::{BorrowDecode, Encode};
 use super::change::or_reject;
 use super::{ChangeRejection, Changed, ChannelOp, Checked, State};
 use crate::channel::change_keys::{ChangeKey, Stored};
-use crate::channel::message::{ChangeKind, DeletedReply, ThreadRole};
+use crate::channel::message::{ChangeKind, DeletedReply, Marks, ThreadRole};
 use crate::channel::message_row::{Body, MessageRow};
 use crate::channel::{keys, mentions, window};
 use crate::directory::CHANGES_LEVEL;
@@ -77,6 +77,7 @@ impl ChannelOp for Edit<'_> {
         }
 
         state.forget_fingerprint(self.seq, &row)?;
+        state.erase_error_details(self.seq..=self.seq);
         if row.stream.is_some() && body.text != current.text {
             let pairs = current.text.as_bytes().iter().zip(body.text.as_bytes());
             state.forget_appends(self.seq, pairs.take_while(|(old, new)| old == new).count())?;
@@ -91,6 +92,7 @@ impl ChannelOp for Edit<'_> {
             ChangeKind::Edited {
                 text,
                 data,
+                marks: Marks::default(),
                 edited_ms,
             },
         );
@@ -165,6 +167,7 @@ impl ChannelOp for Delete<'_> {
             return Ok(Ok(state.unchanged()));
         }
         state.forget_fingerprint(self.seq, &row)?;
+        state.erase_error_details(self.seq..=self.seq);
         if !std::mem::take(&mut row.reactions).is_empty() {
             state.delete_user_reactions(self.seq)?;
         }

@@ -3,6 +3,7 @@
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{ChannelOp, Content, Extras, Posted, State};
+use crate::channel::Marks;
 use crate::channel::agenda::Stage;
 use crate::operation::ALWAYS;
 use crate::response::tag;
@@ -76,6 +77,7 @@ impl ChannelOp for Reply<'_> {
             agent: Some(self.agent),
             extras: Extras::default(),
             was_scheduled: false,
+            marks: Marks::default(),
         })
     }
 

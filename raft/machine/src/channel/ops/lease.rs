@@ -3,6 +3,9 @@
 //! Times come from the proposer. The channel's clock never goes back, so one leader with a fast clock would stop all
 //! leases from expiring.
 
+use std::cmp::Reverse;
+use std::ops::RangeInclusive;
+
 use bincode::{BorrowDecode, Encode};
 
 use super::{AgentCall, ChannelOp, JobInput, JobRejection, Post, State};
@@ -53,6 +56,10 @@ impl ChannelOp for ClaimLease {
                 ..Work::default()
             }),
         };
+        // A claim without an era must write the row that a released program writes.
+        let has_era = self.fields.era.is_some();
+        work.fields.has_just_resumed = has_era && row.stage == Stage::Paused;
+        work.fields.sends_revision |= has_era && row.attempt == 0 && work.claims == 0;
         let mut is_streamed = work.terms.is_streamed;
         if row.stage == Stage::Paused {
             let appends = &mut work.appends;
@@ -71,7 +78,7 @@ impl ChannelOp for ClaimLease {
             ..self.terms
         };
         (work.claims, work.lease, work.question) = (self.claims + 1, self.lease, None);
-        (work.fields, work.checkpoint_revision) = (self.fields, 0);
+        (work.fields.era, work.checkpoint_revision) = (self.fields.era, 0);
         (row.stage, row.due_ms) = match self.runner {
             Some((term, node)) => (Stage::Running { term, node }, DUE_IMMEDIATELY),
             None => (
@@ -109,24 +116,25 @@ impl State<'_, '_> {
         thread: Option<u64>,
         call: Option<AgentCall<'_>>,
     ) -> bool {
-        let is_answered = |row: &JobRow| {
-            let Some((question, root)) = row
-                .work
-                .as_ref()
-                .and_then(|it| Some((it.question?, it.thread)))
-            else {
-                return false;
-            };
+        let rank = |row: &JobRow| {
+            let work = row.work.as_ref()?;
+            let question = work.question.filter(|_| row.username == post.username)?;
+            // Before feature level 12, the thread counted despite `reply_to`, and the job that was due first won.
+            let is_strict = work.fields.era.is_some();
+            let is_in_thread = thread == Some(question.seq);
             // Only a direct conversation with the agent calls it without a command or a reply.
-            let is_next_turn = post.reply_to.is_none()
-                && thread == root
-                && call.is_some_and(|it| it.agent == row.agent);
-            row.username == post.username
-                && (post.reply_to == Some(question.id)
-                    || thread == Some(question.seq)
-                    || is_next_turn)
+            let is_next_turn =
+                thread == work.thread && call.is_some_and(|it| it.agent == row.agent);
+            let is_answered = match post.reply_to {
+                Some(id) => id == question.id || is_in_thread && !is_strict,
+                None => is_in_thread || is_next_turn,
+            };
+            is_answered.then_some(Reverse(is_strict.then_some(question.seq)))
         };
-        if let Some((seq, mut row)) = self.agenda.jobs.find_paused(is_answered)
+        let paused = self.agenda.jobs.paused();
+        let answered = paused.filter_map(|(seq, row)| Some((rank(row)?, seq, row)));
+        let newest = answered.min_by_key(|(rank, ..)| *rank);
+        if let Some((seq, mut row)) = newest.map(|(_, seq, row)| (seq, row.clone()))
             && let Some(work) = &mut row.work
         {
             (work.question, work.input) = (None, Some(self.head.seq));
@@ -147,7 +155,7 @@ impl State<'_, '_> {
         row.stage = Stage::Cancelled {
             ended_ms: self.head.clock_ms,
         };
-        self.erase_job_texts(seq, &mut row);
+        self.erase_job_texts(seq, &mut row)?;
         let answer = row.work.as_ref().and_then(|work| work.answer);
         self.agenda.jobs.set(self.rows, seq, row);
         self.batch.cancelled.push(*job);
@@ -170,36 +178,50 @@ impl State<'_, '_> {
         }
         let paused = self.agenda.jobs.at(seq);
         if let Some(row) = paused.filter(|row| is_deleted && row.stage == Stage::Paused) {
-            self.orphan_job(seq, row.clone());
+            self.orphan_job(seq, row.clone())?;
         }
         Ok(())
     }
 
+    /// Erases the error details of commands that are edited, deleted or trimmed, because an exception may quote them.
+    pub(super) fn erase_error_details(&mut self, seqs: RangeInclusive<u64>) {
+        self.batch.transaction_bytes += self.agenda.jobs.clear_error_details(self.rows, seqs);
+    }
+
     /// Orphans the unfinished jobs whose commands a trim has removed.
-    pub(super) fn orphan_jobs_through(&mut self, through: u64) {
+    pub(super) fn orphan_jobs_through(&mut self, through: u64) -> Result<(), MachineError> {
         for (seq, mut row) in self.agenda.jobs.live_through(through) {
             if let Some(work) = &mut row.work {
                 work.answer.take_if(|answer| *answer <= through);
-                self.orphan_job(seq, row);
+                self.orphan_job(seq, row)?;
             }
         }
+        Ok(())
     }
 
     /// Makes a job due, so that the leader posts its failure notice.
-    pub(super) fn orphan_job(&mut self, seq: u64, mut row: JobRow) {
-        self.erase_job_texts(seq, &mut row);
+    pub(super) fn orphan_job(&mut self, seq: u64, mut row: JobRow) -> Result<(), MachineError> {
+        self.erase_job_texts(seq, &mut row)?;
         if let Some(work) = &mut row.work
             && !std::mem::replace(&mut work.is_orphan, true)
         {
             (row.stage, row.due_ms, work.question) = (Stage::Waiting, DUE_IMMEDIATELY, None);
         }
         self.agenda.jobs.set(self.rows, seq, row);
+        Ok(())
     }
 
-    pub(super) fn erase_job_texts(&mut self, seq: u64, row: &mut JobRow) {
+    pub(super) fn erase_job_texts(
+        &mut self,
+        seq: u64,
+        row: &mut JobRow,
+    ) -> Result<(), MachineError> {
         if let Some(work) = &mut row.work {
-            self.batch.transaction_bytes +=
-                work.set_checkpoint(self.rows, seq, None) + work.clear_appends(self.rows, seq);
+            self.batch.transaction_bytes += work.set_checkpoint(self.rows, seq, None)
+                + work.clear_appends(self.rows, seq)
+                + work.clear_steps(self.rows, seq)?
+                + work.fields.key.take().map_or(0, |key| key.len());
         }
+        Ok(())
     }
 }

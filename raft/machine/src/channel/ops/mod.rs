@@ -15,6 +15,7 @@ mod edit;
 mod extended;
 mod job;
 mod lease;
+mod pin_batch;
 mod post;
 mod react;
 mod schedule;
@@ -34,6 +35,7 @@ pub use edit::*;
 pub use extended::*;
 pub use job::*;
 pub use lease::*;
+pub use pin_batch::*;
 pub use post::*;
 pub use react::*;
 pub use schedule::*;
@@ -46,7 +48,7 @@ use bytes::Bytes;
 use super::Head;
 use super::agenda::Agenda;
 use super::applying::Applying;
-use super::message::{Details, Message};
+use super::message::{Details, Marks, Message};
 use super::window::PackedKeys;
 use crate::operation::commands;
 use crate::{ApplyResult, MachineError, Operation, Overlay, Response, Text};
@@ -91,6 +93,7 @@ commands! {
         Act(Act<'a>),
         Acknowledge(Acknowledge),
         RemoveReaction(RemoveReaction<'a>),
+        PinBatch(PinBatch),
     }
 }
 
@@ -137,6 +140,7 @@ pub struct Content<'a> {
     pub agent: Option<&'a str>,
     pub extras: Extras<'a>,
     pub was_scheduled: bool,
+    pub marks: Marks,
 }
 
 impl Content<'_> {
@@ -160,12 +164,17 @@ impl Content<'_> {
             is_streaming,
             ..
         } = self.extras;
-        let has_details = mentions.is_some() || data.is_some() || thread.is_some() || is_streaming;
+        let has_details = mentions.is_some()
+            || data.is_some()
+            || thread.is_some()
+            || is_streaming
+            || self.marks != Marks::default();
         let details = has_details.then(|| Details {
             mentions: mentions.map(|list| Text::within(payload, list)),
             data: data.map(|data| Text::within(payload, data)),
             thread,
             is_streaming,
+            marks: self.marks,
             ..Details::default()
         });
         Message {

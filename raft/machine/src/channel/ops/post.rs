@@ -3,6 +3,7 @@
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::{ChannelOp, Content, Extras, ExtrasRejection, State};
+use crate::channel::Marks;
 use crate::channel::window::{KeyLookup, Replay};
 use crate::directory::tasks::Fence;
 use crate::operation::ALWAYS;
@@ -98,6 +99,7 @@ impl ChannelOp for Post<'_> {
             agent: None,
             extras: Extras::default(),
             was_scheduled: false,
+            marks: Marks::default(),
         })
     }
 

@@ -5,6 +5,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 use super::{
     AgentCall, ChannelOp, Content, Extended, Extras, ExtrasRejection, Post, Posted, State,
 };
+use crate::channel::Marks;
 use crate::channel::window::{KeyLookup, Replay};
 use crate::directory::tasks::Fence;
 use crate::operation::ALWAYS;
@@ -201,6 +202,7 @@ impl ChannelOp for Deliver<'_> {
             agent: None,
             extras: Extras::default(),
             was_scheduled: true,
+            marks: Marks::default(),
         })
     }
 

@@ -6,7 +6,7 @@ use bincode::{BorrowDecode, Encode};
 
 use super::change::or_reject;
 use super::{ChangeRejection, Changed, ChannelOp, State};
-use crate::channel::message::ChangeKind;
+use crate::channel::message::{ChangeKind, Marks};
 use crate::channel::message_row::{MessageRow, StreamStage};
 #[cfg(feature = "planted-bugs")]
 use crate::channel::planted::is_doubling;
@@ -90,6 +90,7 @@ impl Append<'_> {
         let kind = ChangeKind::Appended {
             index: self.index,
             text: Text::within(&state.batch.payload, self.text),
+            marks: Marks::default(),
             is_end: self.is_end,
         };
         Ok(Ok(state.change(self.seq, row, kind)))

@@ -64,7 +64,8 @@ impl ChannelOp for Trim {
                 state.set_checked_trim(last.timestamp_ms);
             }
             state.agenda.streams.close_through(state.rows, through);
-            state.orphan_jobs_through(through);
+            state.orphan_jobs_through(through)?;
+            state.erase_error_details(0..=through);
             let changed = state.publish(through + 1, ChangeKind::Trimmed);
             let extension = &mut state.head.extension;
             extension.trimmed = through;
