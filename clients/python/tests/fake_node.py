@@ -55,6 +55,8 @@ class FakeNode:
         self.lease, self.claims, self.attempts = None, 0, 0
         self.state, self.text = "fail", ""
         self.questions, self.actions = [], []
+        # The channel's messages, or None if the worker may not read them.
+        self.messages = []
         self.latency = lambda: 0.001
 
     @property
@@ -101,6 +103,12 @@ class FakeNode:
             raise LeaseLostError("lost", 409)
         await asyncio.sleep(self.latency())
         return httpx.Response(200, json=response, headers={"Date": formatdate(NOW_S, usegmt=True)})
+
+    async def get(self, path):
+        if self.messages is None:
+            raise AccordError("forbidden", 403)
+        before = float(httpx.URL(path).params.get("before", "inf"))
+        return httpx.Response(200, json=[it for it in self.messages if it["seq"] < before][-2:])
 
     async def pause(self, seconds):
         await asyncio.sleep(seconds)

@@ -4,6 +4,7 @@ import asyncio
 import json
 import random
 from contextlib import nullcontext, suppress
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -33,7 +34,7 @@ class RandomJob:
         self.node.latency = lambda: self.random.uniform(0, 0.02)
         self.plan = self.sequence("", depth=2)
         self.faults_left = 8
-        self.violations, self.asked = [], set()
+        self.violations, self.asked, self.begun = [], set(), set()
 
     def sequence(self, path, depth):
         kinds = ["step", "caught", "timeout", "text", "data", "key", "sleep", *["fork"] * depth]
@@ -56,7 +57,8 @@ class RandomJob:
     async def step(self, job, name):
         async def effect():
             self.expect(not self.node.has_saved(name), f"{name} ran again")
-            self.expect(not self.node.has_saved(f"{name} fallback"), f"{name} changed its path")
+            self.expect(f"{name} fallback" not in self.begun, f"{name} changed its path")
+            self.begun.add(name)
             await asyncio.sleep(self.random.uniform(0, 0.5))
             return decline() if self.has_fault() else name
 
@@ -147,7 +149,7 @@ def test_a_question_can_be_repeated_in_sequence(node):
 
 def test_a_question_that_keeps_changing_ends_the_job(node):
     node.finish(lambda job: job.ask(f"Run {node.claims}?"))
-    assert "constant key" in node.bodies("fail")[0]["error"]
+    assert "key=" in node.bodies("fail")[0]["error"]
 
 
 @pytest.mark.parametrize("questions", ["ab", "ba", "a", ""])
@@ -163,6 +165,52 @@ def test_a_deploy_that_changes_the_questions_leaves_the_whole_text(node, questio
     assert (node.text, node.questions.count("b")) == (f"<{questions}>", 1)
 
 
+def begin_with_version_0_5(node, questions, times_out=False):
+    answers = []
+    for text in questions:
+        seq = len(node.messages) + 2
+        node.messages.append(message(text) | {"seq": seq, "agent": "id", "id": text})
+        node.messages.append(
+            node.messages[-1] | {"seq": seq + 1, "id": "answer", "reply_to": "job"}
+        )
+        node.messages.append(message(text) | {"seq": seq + 2})
+        answers.append(None if times_out else node.messages[-1])
+    node.input = answers.pop()
+    node.checkpoint = {"version": 1, "steps": {"saved": {"value": 1}}, "answers": answers}
+    node.checkpoint |= {"wait_attempt": 1, "waiting": "reply"}
+
+
+@pytest.mark.parametrize("times_out", [False, True])
+@pytest.mark.parametrize("change", [None, "added", "data", "edited_at", "deleted", "forbidden"])
+def test_a_wait_from_version_0_5_counts_only_for_the_posted_question(node, change, times_out):
+    questions = "cab" if change == "added" else "ab"
+
+    async def handler(job):
+        for question in questions:
+            await job.ask(question)
+
+    begin_with_version_0_5(node, "ab", times_out)
+    if change == "forbidden":
+        node.messages = None
+    elif change in ("data", "edited_at", "deleted"):
+        node.messages[0][change] = {"amount": 20} if change == "data" else 1
+    node.finish(handler)
+    assert (node.state, "".join(node.questions)) == ("complete", questions if change else "")
+
+
+@pytest.mark.parametrize("link", [{}, {"reply_to": "a"}, {"thread": 2}])
+@pytest.mark.parametrize("question", "ab")
+def test_a_reply_from_version_0_5_is_not_matched_to_another_jobs_question(node, link, question):
+    async def handler(job):
+        await job.ask(question)
+
+    begin_with_version_0_5(node, "a")
+    node.messages[1] |= {"message": "b", "reply_to": None}
+    node.input |= link
+    node.finish(handler)
+    assert node.questions == ([] if link and question == "a" else [question])
+
+
 @pytest.mark.parametrize("is_parallel", [False, True])
 def test_a_reply_from_version_0_5_is_used_only_if_its_position_is_certain(node, is_parallel):
     async def handler(job):
@@ -171,9 +219,7 @@ def test_a_reply_from_version_0_5_is_used_only_if_its_position_is_certain(node, 
         replies = await asyncio.gather(*asks) if is_parallel else [await it for it in asks]
         return "".join(it.message for it in replies)
 
-    node.checkpoint = {"version": 1, "steps": {"saved": {"value": 1}}, "answers": []}
-    node.checkpoint |= {"wait_attempt": 1, "waiting": "reply"}
-    node.input = message("b" if is_parallel else "a")
+    begin_with_version_0_5(node, "b" if is_parallel else "a")
     node.finish(handler)
     assert (node.text, len(node.questions)) == ("ab", 2 if is_parallel else 1)
 
@@ -208,13 +254,77 @@ def test_a_failure_that_ends_the_handler_runs_again_even_if_it_was_saved(node):
     async def handler(job):
         try:
             return await job.step("call", decline if job.attempt == 1 else lambda: "done")
-        except ConnectionError:
+        except ConnectionError as error:
             await job.step("report", int)
-            raise RetryLater(90) from None
+            raise RetryLater(90) from error
 
     node.finish(handler)
     assert (node.text, node.attempts) == ("done", 2)
     assert node.bodies("fail")[0].get("retry_after_ms") == (90_000 if node.level == 12 else None)
+
+
+@pytest.mark.parametrize("fault", ["crash", "own", "chained", ValueError, RetryLater])
+def test_a_step_does_not_run_again_once_its_fallback_has_begun(node, fault):
+    cards = []
+
+    async def handler(job):
+        def invoice(cause):
+            if job.attempt == 1 and fault == "crash":
+                node.lease = None
+            elif job.attempt == 1 and fault in ("own", "chained"):
+                raise ValueError from (cause if fault == "chained" else None)
+
+        try:
+            await job.step("card", lambda: cards.append(job.attempt) or decline())
+        except ConnectionError as error:
+            await job.step("invoice", partial(invoice, error))
+            if job.attempt == 1:
+                raise fault(1) from None
+
+    node.finish(handler)
+    assert (node.state, node.attempts, cards) == ("complete", 2, [1])
+
+
+def test_a_wrapped_failure_runs_again_if_only_a_sibling_has_continued(node):
+    async def handler(job):
+        async def call():
+            try:
+                await job.step("call", decline if job.attempt == 1 else int)
+            except ConnectionError:
+                raise ValueError from None
+
+        await asyncio.gather(call(), job.step("sibling", int))
+
+    node.finish(handler)
+    assert (node.state, node.attempts) == ("complete", 2)
+
+
+def test_version_0_5_sees_no_failure_and_its_result_replaces_one(node):
+    async def handler(job):
+        with suppress(ConnectionError):
+            return await job.step("card", decline)
+        return await job.sleep(1)
+
+    node.run(handler)
+    assert "card" not in node.steps | node.checkpoint["steps"]
+    node.checkpoint["steps"]["card"] = {"value": "paid"}
+    node.finish(handler)
+    assert node.text == "paid"
+
+
+@pytest.mark.parametrize("loses_lease", [False, True])
+def test_a_failed_run_waits_for_its_other_steps_while_it_has_the_lease(node, loses_lease):
+    async def handler(job):
+        async def slow():
+            await asyncio.sleep(60)
+            if loses_lease:
+                job._lease.lose("expired")
+                await asyncio.Future()
+
+        await asyncio.gather(job.step("slow", slow), job.step("card", decline))
+
+    node.run(handler)
+    assert (node.has_saved("slow"), node.state == "fail") == (not loses_lease, not loses_lease)
 
 
 @pytest.mark.parametrize("allow_edits", [False, True])

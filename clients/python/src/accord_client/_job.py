@@ -187,6 +187,14 @@ class AsyncJob(JobFields):
                 await self._write(saved.get("text", ""))
                 return False
         self._busy += 1
+        try:
+            self._steps.keep_failures_before(name)
+            if self._steps.unsent:
+                await self._save()
+                self._lease.check()
+        except BaseException as error:
+            await self._end_step(name, error, [])
+            raise
         return True
 
     async def _repeat_failure(self, name: str, failure: Json) -> None:

@@ -18,10 +18,11 @@ from ._job import AsyncHandler, AsyncJob, duration_ms
 from ._json import Json, dumps, loads, without_none
 from ._lease import Lease
 from ._logging import log
+from ._posted import find_posted_questions
 
 _DETAIL_CHARS_MAX = 500
 _RETRY_AFTER_MS_MAX = 3_600_000
-# Bounds each wait at the end of a run: for a node, for running steps, and for the handler.
+# Bounds each wait at the end of a run: for a node, and for the handler.
 CLEANUP_S_MAX = 5.0
 # The cluster would refuse the same action in every attempt.
 _PERMANENT_STATUSES = (400, 403, 413, 422)
@@ -38,7 +39,7 @@ async def run_job(http: Http, request: Json, handler: AsyncHandler, *, allow_edi
     except ReplayError as error:
         await _report(lease, request, error, retry=False)
     else:
-        await _Run(AsyncJob(request, lease, checkpoint)).run(handler)
+        await _Run(http, AsyncJob(request, lease, checkpoint)).run(handler)
 
 
 def webhook_request(body: bytes | str | Mapping[str, Any], headers: Mapping[str, str]) -> Json:
@@ -54,7 +55,8 @@ def webhook_request(body: bytes | str | Mapping[str, Any], headers: Mapping[str,
 
 
 class _Run:
-    def __init__(self, job: AsyncJob) -> None:
+    def __init__(self, http: Http, job: AsyncJob) -> None:
+        self._http = http
         self._job = job
         self._request = job._request
         self._lease = job._lease
@@ -63,7 +65,7 @@ class _Run:
 
     async def run(self, handler: AsyncHandler) -> None:
         job, lease = self._job, self._lease
-        handling = asyncio.create_task(job._call(handler))
+        handling = asyncio.create_task(self._call(handler))
         keeping = asyncio.create_task(lease.keep())
         ending = asyncio.create_task(lease.ended.wait())
         lease.on_lost = lambda: job._is_interruptible and handling.cancel()
@@ -90,10 +92,23 @@ class _Run:
         if lease.lost:
             log(logging.INFO, f"job {job.id} was cancelled: {lease.lost}")
 
+    async def _call(self, handler: AsyncHandler) -> Result:
+        await find_posted_questions(self._http, self._request, self._checkpoint.waits.finished)
+        return await self._job._call(handler)
+
     async def _await_handler(self, handling: asyncio.Task[Result]) -> None:
         await asyncio.wait([handling], timeout=CLEANUP_S_MAX)
         if not handling.done():
             log(logging.WARNING, f"the handler of job {self._job.id} hangs; continuing without it")
+
+    async def _await_steps(self) -> None:
+        idle = asyncio.create_task(self._job._until_idle())
+        ending = asyncio.create_task(self._lease.ended.wait())
+        try:
+            await asyncio.wait([idle, ending], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            idle.cancel()
+            ending.cancel()
 
     async def _finish(self, handling: asyncio.Task[Result]) -> None:
         if self._job._fatal.done():
@@ -114,8 +129,7 @@ class _Run:
     async def _fail(self, error: BaseException, *, retry: bool) -> None:
         if retry:
             # The next attempt would repeat a parallel step that is not saved.
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._job._until_idle(), CLEANUP_S_MAX)
+            await self._await_steps()
             try:
                 self._checkpoint.steps.forget_uncaught(error)
             except ReplayError as fatal:

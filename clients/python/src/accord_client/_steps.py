@@ -1,16 +1,19 @@
 """The saved steps of a job, and the changes that the cluster does not have yet. No I/O.
 
-A step's record has the `failures` of its first calls, and then its `value` and streamed `text`.
-A failure is saved with the first wait or finished step that began after it, because that shows
-that the handler has continued. It is removed again if it ends the handler after all.
+A step's record has its `value` and streamed `text`. Its earlier `failures` are in another
+record, because version 0.5 expects a value under the step's name. A failure is saved before the
+next step or wait, which may be its fallback. It is removed if it ends the handler after all.
 """
 
+import asyncio
 from collections import Counter
 from dataclasses import dataclass
 
-from ._errors import ReplayError, RetryLater
+from ._errors import ReplayError
 from ._failures import has_saved_type
 from ._json import Json
+
+_FAILURES_PREFIX = "\0failures:"
 
 
 @dataclass
@@ -19,6 +22,16 @@ class _Failure:
     error: BaseException
     record: Json
     is_saved: bool
+    # The number of failures before its step began.
+    earlier: int
+    task: asyncio.Task[object] | None
+
+    def note_wrapper(self) -> None:
+        """Notes an exception that has ended the task before a fallback could begin in it."""
+        if self.task and self.task.done() and not self.task.cancelled():
+            wrapper = self.task.exception()
+            if wrapper is not None and wrapper.__context__ is self.error:
+                self.record["wrapper"] = type(wrapper).__name__
 
 
 class Steps:
@@ -42,23 +55,33 @@ class Steps:
 
     def succeed(self, name: str, record: Json) -> None:
         self.keep_failures(self._begun[name])
-        self.records[name] = self.records.get(name, {}) | record
+        failures = self._saved_failures(name)
+        self.records[name] = record
         self.uploading.add(name)
+        if failures:
+            self._set_failures(name, failures)
 
     def forget_value(self, name: str) -> None:
-        failures = self._saved_failures(name)
-        self.records[name] = {"failures": failures} if failures else {}
+        self.records[name] = {}
 
     def fail(self, name: str, error: BaseException, record: Json, *, is_saved: bool) -> None:
         # The handler may try it again.
-        del self._begun[name]
+        earlier = self._begun.pop(name)
         self._failure_counts[name] += 1
-        self._failures.append(_Failure(name, error, record, is_saved))
+        self._failures.append(
+            _Failure(name, error, record, is_saved, earlier, asyncio.current_task())
+        )
+
+    def keep_failures_before(self, name: str) -> None:
+        # Another try of the same step is not a fallback.
+        if any(not it.is_saved and it.step != name for it in self._failures):
+            self.keep_failures()
 
     def keep_failures(self, count: int | None = None) -> None:
         for failure in self._failures[:count]:
             if not failure.is_saved:
                 failure.is_saved = True
+                failure.note_wrapper()
                 self._set_failures(
                     failure.step, [*self._saved_failures(failure.step), failure.record]
                 )
@@ -72,25 +95,36 @@ class Steps:
 
     def forget_uncaught(self, error: BaseException) -> None:
         """Lets the next attempt run the steps whose failures have ended the handler."""
-        causes = [error]
-        for cause in causes:
-            failures = [it for it in self._failures if it.error is cause]
+        causes = [(error, 0)]
+        for cause, start in causes:
+            failures = [it for it in self._failures[start:] if it.error is cause]
             for failure in failures:
                 if not has_saved_type(cause, failure.record):
                     raise ReplayError("a step's exception cannot be rebuilt", failure.step)
                 if failure.is_saved:
                     self.forget_failure(failure.step, failure.record)
-            # Any other context may be a failure that was handled before an unrelated one.
-            context = cause.__context__ if isinstance(cause, RetryLater) and not failures else None
+            # A failed step may be the fallback of any failure before it.
+            earlier = min((it.earlier for it in failures), default=start)
             members = cause.exceptions if isinstance(cause, BaseExceptionGroup) else ()
-            for each in (cause.__cause__, context, *members):
-                if each is not None and not any(each is it for it in causes):
-                    causes.append(each)
+            for each in (cause.__cause__, self._wrapped_by(cause), *members):
+                if each is not None and not any(each is it for it, _ in causes):
+                    causes.append((each, earlier))
+
+    def _wrapped_by(self, error: BaseException) -> BaseException | None:
+        """Returns the error's context, unless a fallback may have run between the two."""
+        for it in self._failures:
+            if it.error is error.__context__ and it.record.get("wrapper") == type(error).__name__:
+                return it.error
+        return None
 
     def _saved_failures(self, name: str) -> list[Json]:
-        return list(self.records.get(name, {}).get("failures", ()))
+        saved = self.records.get(_FAILURES_PREFIX + name, {})
+        if self.records.get(name) and not saved.get("has_value"):
+            # Version 0.5 has run the step again, and continued with its result.
+            return []
+        return list(saved.get("failures", ()))
 
     def _set_failures(self, name: str, failures: list[Json]) -> None:
-        others = {key: it for key, it in self.records.get(name, {}).items() if key != "failures"}
-        self.records[name] = others | ({"failures": failures} if failures else {})
-        self.unsent.add(name)
+        record = {"failures": failures, "has_value": bool(self.records.get(name))}
+        self.records[_FAILURES_PREFIX + name] = record if failures else {}
+        self.unsent.add(_FAILURES_PREFIX + name)

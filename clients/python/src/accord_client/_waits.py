@@ -35,6 +35,8 @@ class Wait:
     misses: int = 0
     # None for a sleep, and for a question that timed out.
     answer: Json | None = None
+    # For a wait without an identity, those of the posted questions that it can stand for.
+    posted: tuple[str, ...] = ()
     # Whether a call of this run has matched it, and whether that call has returned.
     is_taken: bool = False
     is_passed: bool = False
@@ -70,7 +72,7 @@ class Waits:
 
     def begin(self, branch: object, key: str | None, question: Json | None) -> Wait:
         """Returns the finished wait that this call repeats, or else a new one."""
-        identity = digest([question is not None, question if key is None else key])
+        identity = identify(key, question)
         steps = self._steps.pop(branch, [])
         self._has_waited.add(branch)
         if question is not None:
@@ -91,11 +93,12 @@ class Waits:
             )
 
     def match_by_position(self, new: Wait, branch: object) -> Wait:
-        """Uses a wait without an identity. If its order is uncertain, the job asks again."""
+        """Uses a wait without an identity. The job asks again if its order or text is uncertain."""
         old = next((it for it in self.finished if it.id is None), None)
         if old is None:
             return new
-        if branch is self.root if new.id in self._open_questions else old.answer is None:
+        is_verified = branch is self.root and new.id in old.posted
+        if is_verified if new.id in self._open_questions else old.answer is None:
             old.id, old.after = new.id, new.after
             return old
         self.finished = [it for it in self.finished if it.id]
@@ -106,7 +109,7 @@ class Waits:
         if self.finished and not self.finished[-1].is_passed:
             new.misses = self.finished[-1].misses + 1
         if new.misses >= (_MISSES_MAX if branch is self.root else _PARALLEL_MISSES_MAX):
-            raise ReplayError("a question differs in each run, so it needs a constant key")
+            raise ReplayError("a question differs in each run, so pass a constant key= to ask()")
 
     def _has_rival(self, identity: str, branch: object) -> bool:
         """Returns whether another run could reach this question and its last repeat in reverse."""
@@ -122,6 +125,10 @@ def current_branch() -> object:
     with suppress(RuntimeError):  # No loop runs on this thread.
         return asyncio.current_task() or threading.current_thread()
     return threading.current_thread()
+
+
+def identify(key: str | None, question: Json | None) -> str:
+    return digest([question is not None, question if key is None else key])
 
 
 def digest(value: object) -> str:
