@@ -3,7 +3,7 @@
 use accord_jepsen::agents::Dialect;
 use serde_json::Value;
 
-use super::{cluster, endpoint, reply_to, with_replies};
+use super::{endpoint, reply_to, single_node, with_replies};
 use crate::support::run;
 
 #[test]
@@ -26,7 +26,7 @@ fn every_server_is_asked_and_understood_in_its_own_way() {
                 endpoint.base_url()
             );
         }
-        let cluster = cluster(&agents).await;
+        let cluster = single_node(&agents).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         for name in ["ann", "bea"] {

@@ -4,7 +4,7 @@ use accord_jepsen::agents::Endpoint;
 use accord_jepsen::{Api, ChannelRef, Consistency, wait_until};
 use serde_json::{Value, json};
 
-use super::{BUILTIN, cluster, endpoint, openai, reply_to, with_replies};
+use super::{BUILTIN, cluster, endpoint, openai, reply_to, single_node, with_replies};
 use crate::support::{SOON, assert_problem, run};
 
 /// How many commands for external services a channel accepts.
@@ -48,7 +48,7 @@ fn a_full_channel_takes_messages_and_the_commands_that_empty_it() {
         let endpoint = endpoint().await;
         let patient = "timeout_ms = 600000\nconcurrency = 2";
         let ask = openai("ask", &endpoint.base_url(), patient);
-        let cluster = cluster(&format!("{BUILTIN}{ask}")).await;
+        let cluster = single_node(&format!("{BUILTIN}{ask}")).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         for number in 0..OUTWARD_MAX {

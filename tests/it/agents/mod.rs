@@ -34,6 +34,15 @@ pub async fn cluster(agents: &str) -> Cluster {
     .await
 }
 
+/// One node, for tests that count attempts. On a busy machine, a larger cluster moves its leaders, which uses one.
+async fn single_node(agents: &str) -> Cluster {
+    started(ClusterOptions {
+        extra: agents.to_owned(),
+        ..options(1)
+    })
+    .await
+}
+
 pub async fn endpoint() -> Endpoint {
     Endpoint::start(Script::Kind).await.unwrap()
 }
