@@ -314,8 +314,11 @@ def test_version_0_5_sees_no_failure_and_its_result_replaces_one(node):
 
 @pytest.mark.parametrize("loses_lease", [False, True])
 def test_a_failed_run_waits_for_its_other_steps_while_it_has_the_lease(node, loses_lease):
+    tasks = []
+
     async def handler(job):
         async def slow():
+            tasks.append(asyncio.current_task())
             await asyncio.sleep(60)
             if loses_lease:
                 job._lease.lose("expired")
@@ -323,7 +326,12 @@ def test_a_failed_run_waits_for_its_other_steps_while_it_has_the_lease(node, los
 
         await asyncio.gather(job.step("slow", slow), job.step("card", decline))
 
-    node.run(handler)
+    async def main():
+        await run_job(node, node.claim(), handler, allow_edits=False)
+        await asyncio.wait(tasks)
+
+    simulate(main())
+    assert tasks[0].cancelled() == loses_lease
     assert (node.has_saved("slow"), node.state == "fail") == (not loses_lease, not loses_lease)
 
 

@@ -65,6 +65,8 @@ class AsyncJob(JobFields):
         self._began_at = time.monotonic()
         # The number of running steps and other calls that a new wait must not cut short.
         self._busy = 0
+        # The run cancels these at its end, because a failed `gather` leaves its tasks running.
+        self._step_tasks: list[asyncio.Task[Any] | None] = []
         self._call_ended = asyncio.Event()
         self._wait_turn = asyncio.Lock()
         self._save_turn = asyncio.Lock()
@@ -101,6 +103,7 @@ class AsyncJob(JobFields):
     async def step(self, name: str, function: Callable[[], Any]) -> Any:
         """Calls a function and checkpoints its JSON result. A replay returns it without a call."""
         if await self._begin_step(name, current_branch()):
+            self._step_tasks.append(task := asyncio.current_task())
             try:
                 with record_text() as texts:
                     value = function()
@@ -110,6 +113,8 @@ class AsyncJob(JobFields):
             except BaseException as error:
                 await self._end_step(name, error, texts)
                 raise
+            finally:
+                self._step_tasks.remove(task)
             await self._end_step(name, None, texts)
         return self._step_value(name)
 

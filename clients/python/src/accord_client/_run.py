@@ -84,7 +84,7 @@ class _Run:
             await self._await_handler(handling)
             raise
         finally:
-            for task in (keeping, ending, handling):
+            for task in (keeping, ending, handling, *filter(None, job._step_tasks)):
                 task.cancel()
             self._writer.close()
             # asyncio logs an exception that is never retrieved.
