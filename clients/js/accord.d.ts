@@ -229,6 +229,22 @@ type Message = {
      */
     mentions?: readonly string[] | undefined;
     /**
+     * Tool calls, reasoning and the like, in order.
+     */
+    parts?: readonly PlacedPart[] | undefined;
+    /**
+     * The `seq` from which this message replaces its author's turns with an agent.
+     */
+    supersedes?: number | undefined;
+    /**
+     * Of a job's question: the length of the job's answer when it was asked.
+     */
+    answer_offset?: number | undefined;
+    /**
+     * Of a job's question: the number of parts that the answer had then.
+     */
+    answer_parts?: number | undefined;
+    /**
      * Of a root. `visible` omits deleted replies.
      */
     replies?: {
@@ -277,6 +293,19 @@ type Message = {
  * A JSON object.
  */
 type Data = Record<string, any>;
+/**
+ * Up to 64 KiB. It replaces an earlier part with its `id`.
+ */
+type Part = {
+    id: string;
+    type: string;
+} & Data;
+/**
+ * It follows `message.slice(0, text_offset)`.
+ */
+type PlacedPart = Part & {
+    text_offset: number;
+};
 type Reaction = {
     key: string;
     count: number;
@@ -299,7 +328,7 @@ type Change = {
     data?: Data;
     edited_at: number;
     streaming?: boolean;
-} & Ending) | {
+} & Ending & Pick<Message, "parts">) | {
     type: "deleted";
     seq: number;
     thread?: number;
@@ -318,7 +347,9 @@ type Change = {
     text: string;
     end?: boolean;
     interrupted?: boolean;
-} & Ending) | {
+} & Ending & {
+    part?: PlacedPart;
+}) | {
     type: "trimmed";
     oldest: number;
 });
@@ -351,6 +382,10 @@ type SendConditions = {
      * request: it does not wait in `pending`.
      */
     ifMatch?: number | undefined;
+    /**
+     * In a conversation with an agent: replaces the user's turns from this `seq` on.
+     */
+    supersedes?: number | undefined;
     /**
      * For imports. Needs `manage` and `impersonate`.
      */
@@ -442,6 +477,7 @@ type Pending = {
     data?: Data | undefined;
     thread?: number | undefined;
     mentions?: readonly string[] | undefined;
+    supersedes?: number | undefined;
 };
 /**
  * What an agent has said so far. Its reply replaces it.
@@ -960,13 +996,17 @@ declare class Appender {
     seq: number | undefined;
     /** @type {string | undefined} The era of `seq`. */
     era: string | undefined;
-    /** The length of the acknowledged text. */
+    /** The length of all text, plus one for each part to send. */
+    written: number;
+    /** How much of `written` is acknowledged. */
     stored: number;
     /**
      * @param {string} text
      * @param {boolean} [isLast]
      */
     write(text: string, isLast?: boolean): void;
+    /** @param {Part} part It replaces a version that still waits, so the buffer is no larger than the message. */
+    writePart(part: Part): void;
     /** @param {string | undefined} era */
     resume(era: string | undefined): void;
     pause(): void;
@@ -1008,7 +1048,13 @@ declare class Stream {
      * @returns {boolean} False if the text was dropped, because the message has ended. `end` tells why.
      */
     write(text: string): boolean;
-    /** Resolves once a majority has all text so far on disk. Rejects if the message is stopped or fails first. */
+    /**
+     * Queues a part after the text so far, or replaces the one with its `id`.
+     * @param {Part} part
+     * @returns {boolean} As for `write`.
+     */
+    part(part: Part): boolean;
+    /** Resolves once a majority has all writes so far on disk. Rejects if the message is stopped or fails first. */
     flush(): Promise<void>;
     /**
      * Completes the message.
@@ -1700,4 +1746,4 @@ declare class Accord extends Emitter<{
 }
 
 export { Accord, AccordError, Channel, Memberships, Stream, Thread };
-export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, Ending, InboxItem, Invite, InviteOptions, ListOptions, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, NewServerOptions, Options, PageOptions, Pending, Preferences, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, ScanOptions, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, UserInfo, ValuesChange };
+export type { Answer, CallOptions, Change, ChannelInfo, ChannelOptions, ChannelState, ClusterNode, ConnectionState, Data, DirectFields, DirectUsers, DisplayNames, Ending, InboxItem, Invite, InviteOptions, ListOptions, Member, Membership, MembershipFields, MembershipsState, Message, MessageOptions, NewChannelOptions, NewServerOptions, Options, PageOptions, Part, Pending, PlacedPart, Preferences, Presence, Quota, Reaction, Receipt, RequestOptions, Retention, RetentionPreview, ScanOptions, Scheduled, SendConditions, SendOptions, ServerInfo, SettingsChange, Signal, StateRead, Store, StreamOptions, ThreadState, Transaction, TransactionResult, Usage, UserInfo, ValuesChange };

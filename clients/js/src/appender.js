@@ -1,12 +1,13 @@
 // The appends of one streamed message: pipelined, and stored exactly once.
 //
-// Invariant: an index keeps the text that it was first sent with. A node ignores an append that it has, and
+// Invariant: an index keeps the content that it was first sent with. A node ignores an append that it has, and
 // rejects one that skips ahead, so after any failure it is safe to resend all unacknowledged appends.
 
-import { AccordError, errorOf } from "./error.js";
+import { AccordError, errorOf, unsupported } from "./error.js";
 import { backoffMs, FAILURES_PER_NODE, mayPass, randomKey, Timer } from "./retry.js";
 
 /** @import { ServerFrame } from "./frames.js" */
+/** @import { Part } from "./types.js" */
 
 /** Text that is written while so many appends are in flight is combined into the next one. */
 const WINDOW_MAX = 8;
@@ -18,15 +19,18 @@ export class Appender {
   seq;
   /** @type {string | undefined} The era of `seq`. */
   era;
-  /** The length of the acknowledged text. */
+  /** The length of all text, plus one for each part to send. */
+  written = 0;
+  /** How much of `written` is acknowledged. */
   stored = 0;
   #connection;
   #channel;
   #owner;
-  #buffer = "";
+  /** @type {{text: string, part?: Part}[]} The content without an index. Only the last item has no part. */
+  #buffer = [{ text: "" }];
   /** @type {"open" | "ending" | "ended"} `ended` once the last append has its index. */
   #phase = "open";
-  /** @type {{index: number, text: string, end?: true}[]} */
+  /** @type {{index: number, text: string, part?: Part, end?: true}[]} */
   #unacked = [];
   #nextIndex = 0;
   #inFlight = 0;
@@ -57,8 +61,20 @@ export class Appender {
    * @param {boolean} [isLast]
    */
   write(text, isLast) {
-    this.#buffer += text;
+    this.#buffer[this.#buffer.length - 1].text += text;
+    this.written += text.length;
     if (isLast) this.#phase = "ending";
+    this.#send();
+  }
+
+  /** @param {Part} part It replaces a version that still waits, so the buffer is no larger than the message. */
+  writePart(part) {
+    const item = this.#buffer[this.#buffer.findIndex((each) => !each.part || each.part.id === part.id)];
+    if (!item.part) {
+      this.#buffer.push({ text: "" });
+      this.written++;
+    }
+    item.part = part;
     this.#send();
   }
 
@@ -100,6 +116,7 @@ export class Appender {
     while (this.#isReady && this.#inFlight < this.#window) {
       const append = this.#unacked[this.#inFlight] ?? this.#cut();
       if (!append) return;
+      if (append.part && !this.#connection.features.includes("parts")) return this.fail(unsupported());
       this.#inFlight++;
       const nonce = `${this.#id}.${this.#round}.${append.index}`;
       this.#connection.send({ type: "append", channel: this.#channel, nonce, seq: this.seq, ...append });
@@ -108,20 +125,24 @@ export class Appender {
 
   /** Makes the next append of the buffer. It never splits a surrogate pair. */
   #cut() {
-    const text = this.#buffer.slice(0, APPEND_LENGTH_MAX).replace(/\p{Surrogate}$/u, "");
-    this.#buffer = this.#buffer.slice(text.length);
-    const end = (this.#phase === "ending" && !this.#buffer) || undefined;
-    if (!text && !end) return;
+    const [first] = this.#buffer;
+    const text = first.text.slice(0, APPEND_LENGTH_MAX).replace(/\p{Surrogate}$/u, "");
+    first.text = first.text.slice(text.length);
+    // A part has a frame of its own, because it can be nearly as large as a frame.
+    const part = text ? undefined : first.part;
+    if (part) this.#buffer.shift();
+    const end = (this.#phase === "ending" && !first.text && !first.part) || undefined;
+    if (!text && !part && !end) return;
     if (end) this.#phase = "ended";
-    this.#unacked.push({ index: this.#nextIndex++, text, end });
+    this.#unacked.push({ index: this.#nextIndex++, text, part, end });
     return this.#unacked.at(-1);
   }
 
   /** @param {{index?: number, pos?: string}} ack It covers all earlier appends too. */
   #acknowledged({ index = -1, pos = "" }) {
     while (this.#unacked[0]?.index <= index) {
-      const [{ text, end }] = this.#unacked.splice(0, 1);
-      this.stored += text.length;
+      const [{ text, part, end }] = this.#unacked.splice(0, 1);
+      this.stored += part ? 1 : text.length;
       this.#inFlight = Math.max(this.#inFlight - 1, 0);
       this.#window = Math.min(this.#window + 1, WINDOW_MAX);
       this.#failures = 0;

@@ -4,7 +4,7 @@
 // read, and the frames since that read bring it up to date.
 
 /** @import { Entry } from "./frames.js" */
-/** @import { Change, Ending, Message, Reaction } from "./types.js" */
+/** @import { Change, Ending, Message, PlacedPart, Reaction } from "./types.js" */
 
 /**
  * Compares positions as pairs of integers: "3.10" follows "3.9".
@@ -83,6 +83,18 @@ export function applyFrame(messages, frame, username, onUpdate) {
 }
 
 /**
+ * Adds a part, or replaces the one with its `id` in its place.
+ * @param {readonly PlacedPart[] | undefined} parts
+ * @param {PlacedPart} part
+ */
+export function withPart(parts = [], part) {
+  const old = parts.find(({ id }) => id === part.id);
+  return old
+    ? parts.map((each) => (each === old ? { ...part, text_offset: old.text_offset } : each))
+    : [...parts, part];
+}
+
+/**
  * Combines two forms of one message. A reply does not change `updated`, so `replies` is compared apart.
  * @param {Message} old
  * @param {Message} other
@@ -119,27 +131,44 @@ function applyChange(old, change, username) {
     case "edited": {
       // A replay skips the appends of an edited message, including the one that ended it. So only
       // the frame tells whether the message still streams, as it does when an agent starts a new attempt.
-      const { data, streaming, ...kept } = old;
+      const { data, parts, streaming, ...kept } = old;
       const { message, edited_at } = change;
       return {
         ...kept,
         message,
         edited_at,
         ...(change.data && { data: change.data }),
+        ...(change.parts && { parts: change.parts }),
         ...(change.streaming && { streaming: true }),
         ...endingOf(change),
       };
     }
     case "deleted": {
-      const { data, mentions, reactions, edited_at, streaming, interrupted, failed, truncated, ...kept } =
-        old;
+      const {
+        data,
+        parts,
+        mentions,
+        reactions,
+        edited_at,
+        streaming,
+        interrupted,
+        failed,
+        truncated,
+        ...kept
+      } = old;
       return { ...kept, message: "", deleted: true };
     }
     case "appended": {
       const { streaming, ...ended } = old;
-      const { text, end, interrupted } = change;
+      const { text, part, end, interrupted } = change;
       const message = old.message + text;
-      return { ...(end ? ended : old), message, ...(interrupted && { interrupted }), ...endingOf(change) };
+      return {
+        ...(end ? ended : old),
+        message,
+        ...(part && { parts: withPart(old.parts, part) }),
+        ...(interrupted && { interrupted }),
+        ...endingOf(change),
+      };
     }
     case "reaction": {
       const { reactions: before = [], ...kept } = old;

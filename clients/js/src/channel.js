@@ -228,17 +228,18 @@ export class Channel extends StateEmitter {
    * @returns {Promise<Message>}
    */
   async send(text, options = {}) {
-    const { key, follows, ifMatch, timestamp } = options;
+    const { key, follows, ifMatch, timestamp, supersedes } = options;
     checkText(text);
     checkIntegers({ ifMatch }, 0);
-    checkIntegers({ timestamp }, 1);
+    checkIntegers({ timestamp, supersedes }, 1);
     checkKey(key);
     checkKey(follows);
-    this.#checkRestrictions(options, { follows, ifMatch });
+    this.#checkRestrictions(options, { follows, ifMatch, supersedes });
     this.#typedAt = 0;
     const fields = { ...fieldsOf(options), message: text };
-    if (ifMatch === undefined) return this.#write({ ...fields, nonce: key, follows, posted_at: timestamp });
-    checkArgument(!follows, "ifMatch and follows exclude each other.");
+    if (ifMatch === undefined)
+      return this.#write({ ...fields, nonce: key, follows, supersedes, posted_at: timestamp });
+    checkArgument(!follows && !supersedes, "ifMatch excludes follows and supersedes.");
     const message = await this.#post(
       { ...fields, timestamp },
       { key, headers: { "If-Match": `"${ifMatch}"` } },

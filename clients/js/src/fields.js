@@ -11,9 +11,10 @@ import {
 } from "./error.js";
 import { dictionary } from "./values.js";
 
-/** @import { MessageOptions, Transaction } from "./types.js" */
+/** @import { MessageOptions, Part, Transaction } from "./types.js" */
 
 const SIGNAL_BYTES_MAX = 2_048;
+const PART_BYTES_MAX = 65_536;
 const PARTS = ["if", "set", "add", "delete", "message"];
 
 /** @param {MessageOptions} options */
@@ -46,9 +47,25 @@ export function checkKey(key) {
 /** @param {unknown} data */
 export function parseSignal(data) {
   const copy = copyJson(data);
-  const { length } = new TextEncoder().encode(JSON.stringify(copy));
-  checkArgument(length <= SIGNAL_BYTES_MAX, "A signal holds at most 2 KiB of JSON.");
+  checkArgument(
+    byteLength(JSON.stringify(copy)) <= SIGNAL_BYTES_MAX,
+    "A signal holds at most 2 KiB of JSON.",
+  );
   return copy;
+}
+
+/** @param {Part} part */
+export function parsePart(part) {
+  const { text_offset, ...copy } = parseData(part) ?? {};
+  const isNamed = [copy.id, copy.type].every((name) => name && typeof name === "string");
+  checkArgument(isNamed, "A part needs an id and a type.");
+  checkArgument(byteLength(JSON.stringify(copy)) <= PART_BYTES_MAX, "A part holds at most 64 KiB of JSON.");
+  return /** @type {Part} */ (copy);
+}
+
+/** @param {string} text */
+export function byteLength(text) {
+  return new TextEncoder().encode(text).length;
 }
 
 /**

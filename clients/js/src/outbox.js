@@ -17,6 +17,7 @@ import { randomKey } from "./retry.js";
  * @property {number} [thread]
  * @property {readonly string[]} [mentions]
  * @property {string} [follows]
+ * @property {number} [supersedes]
  * @property {number} [posted_at] Sent as `timestamp`.
  * @property {boolean} [streaming]
  * @property {number} [seq]
@@ -26,7 +27,7 @@ import { randomKey } from "./retry.js";
  * @property {Record<string, unknown>} [set]
  * @property {Record<string, unknown>} [add]
  * @property {string[]} [delete]
- * @property {string} [era] The era of `seq`, `thread` or `if`. It is not sent.
+ * @property {string} [era] The era of `seq`, `thread`, `supersedes` or `if`. It is not sent.
  */
 /** @typedef {Fields & {nonce: string, timestamp: number}} Write */
 /** @typedef {{promise: Promise<any>, resolve(answer: any): void, reject(error: AccordError): void}} Caller */

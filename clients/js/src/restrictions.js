@@ -4,7 +4,7 @@ import { checkArgument } from "./error.js";
 
 const RESTRICTIONS =
   `allow deliver_at deliverAt dry_run dryRun era follows if if_match ifMatch members members_only
-  membersOnly private quota retention`.split(/\s+/);
+  membersOnly private quota retention supersedes`.split(/\s+/);
 
 /**
  * @param {any} options

@@ -1,10 +1,12 @@
 // What an application sees of a message that it streams.
 
 import { Appender, stopped } from "./appender.js";
+import { withPart } from "./changes.js";
 import { AccordError, checkArgument } from "./error.js";
+import { byteLength, parsePart } from "./fields.js";
 import { abortable } from "./retry.js";
 
-/** @import { Message } from "./types.js" */
+/** @import { Message, Part, PlacedPart } from "./types.js" */
 
 /** The cluster's limit for one streamed message. It also bounds the text that waits here. */
 const STREAM_BYTES_MAX = 1 << 20;
@@ -18,6 +20,8 @@ export class Stream {
   #text = "";
   /** A high surrogate that waits for its other half. */
   #half = "";
+  /** @type {PlacedPart[] | undefined} */
+  #parts;
   #bytes = 0;
   #isWritable = true;
   /** @type {{length: number, resolve(): void}[]} Callers of `flush`, in order. */
@@ -75,21 +79,31 @@ export class Stream {
     const joined = this.#half + text;
     const whole = joined.replace(/[\ud800-\udbff]$/, "");
     checkArgument(!/\p{Surrogate}/u.test(whole), "A message must be well-formed text.");
-    this.#bytes += new TextEncoder().encode(whole).length;
-    if (this.#bytes > STREAM_BYTES_MAX) {
-      this.#error = new AccordError("A streamed message holds at most 1 MiB.", 413, "/problems/too-large");
-      this.stop();
-      return false;
-    }
+    if (!this.#reserve(byteLength(whole))) return false;
     this.#half = joined.slice(whole.length);
     this.#text += whole;
     this.#appender.write(whole);
     return true;
   }
 
-  /** Resolves once a majority has all text so far on disk. Rejects if the message is stopped or fails first. */
+  /**
+   * Queues a part after the text so far, or replaces the one with its `id`.
+   * @param {Part} part
+   * @returns {boolean} As for `write`.
+   */
+  part(part) {
+    const copy = parsePart(part);
+    const { text_offset, ...old } = this.#parts?.find(({ id }) => id === copy.id) ?? {};
+    const growth = byteLength(JSON.stringify(copy)) - byteLength(JSON.stringify(old));
+    if (!this.#isWritable || !this.#reserve(growth)) return false;
+    this.#parts = withPart(this.#parts, { ...copy, text_offset: this.#text.length });
+    this.#appender.writePart(copy);
+    return true;
+  }
+
+  /** Resolves once a majority has all writes so far on disk. Rejects if the message is stopped or fails first. */
   async flush() {
-    const { length } = this.#text;
+    const length = this.#appender.written;
     await this.opened;
     if (length <= this.#appender.stored) return;
     /** @type {Promise<void>} */
@@ -126,6 +140,18 @@ export class Stream {
   }
 
   /**
+   * Returns whether further bytes fit the message, and stops it otherwise.
+   * @param {number} bytes
+   */
+  #reserve(bytes) {
+    this.#bytes += bytes;
+    if (this.#bytes <= STREAM_BYTES_MAX) return true;
+    this.#error = new AccordError("A streamed message holds at most 1 MiB.", 413, "/problems/too-large");
+    this.stop();
+    return false;
+  }
+
+  /**
    * @param {string} pos
    * @param {boolean} isLast
    */
@@ -134,7 +160,7 @@ export class Stream {
     if (!isLast) return;
     this.#finish(async () => {
       const { streaming, ...message } = await this.opened;
-      return { ...message, message: this.#text, updated: pos };
+      return { ...message, message: this.#text, ...(this.#parts && { parts: this.#parts }), updated: pos };
     });
   }
 

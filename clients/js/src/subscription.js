@@ -132,7 +132,7 @@ export class Subscription {
    * @param {Fields} fields
    * @param {unknown} [namesSeq]
    */
-  write(fields, namesSeq = fields.seq || fields.thread) {
+  write(fields, namesSeq = fields.seq || fields.thread || fields.supersedes) {
     let era = namesSeq ? this.era : undefined;
     if (Object.values(fields.if ?? {}).some(Boolean)) era = this.#stateEra ?? this.era;
     const answered = this.#outbox.add({ ...fields, era });
@@ -423,6 +423,7 @@ export class Subscription {
     if (era && era !== this.era) return eraChanged();
     if (!this.hasPositions && (type || data || thread || follows || posted_at || streaming))
       return unsupported();
+    if (write.supersedes && !this.#connection.features.includes("parts")) return unsupported();
   }
 
   #reset() {

@@ -48,6 +48,10 @@
  * @property {Data} [data]
  * @property {number} [thread] The `seq` of the root, if this is a reply in a thread.
  * @property {readonly string[]} [mentions] The users whom the author has mentioned.
+ * @property {readonly PlacedPart[]} [parts] Tool calls, reasoning and the like, in order.
+ * @property {number} [supersedes] The `seq` from which this message replaces its author's turns with an agent.
+ * @property {number} [answer_offset] Of a job's question: the length of the job's answer when it was asked.
+ * @property {number} [answer_parts] Of a job's question: the number of parts that the answer had then.
  * @property {{count: number, last_seq: number, visible?: number}} [replies] Of a root. `visible` omits deleted replies.
  * @property {readonly Reaction[]} [reactions] In order of first use.
  * @property {number} [edited_at] Unix milliseconds.
@@ -61,6 +65,8 @@
  */
 
 /** @typedef {Record<string, any>} Data A JSON object. */
+/** @typedef {{id: string, type: string} & Data} Part Up to 64 KiB. It replaces an earlier part with its `id`. */
+/** @typedef {Part & {text_offset: number}} PlacedPart It follows `message.slice(0, text_offset)`. */
 /** @typedef {{key: string, count: number, me: boolean}} Reaction */
 /** @typedef {Pick<Message, "failed" | "truncated">} Ending */
 /** @typedef {{seq: number, pos: string}} Receipt A change that a majority has on disk. */
@@ -68,9 +74,11 @@
 /**
  * @typedef {{pos: string} & (
  *   | {type: "edited", seq: number, message: string, data?: Data, edited_at: number, streaming?: boolean} & Ending
+ *     & Pick<Message, "parts">
  *   | {type: "deleted", seq: number, thread?: number, deleted_replies?: number}
  *   | {type: "reaction", seq: number, key: string, username: string, on: boolean, count: number}
  *   | {type: "appended", seq: number, index: number, text: string, end?: boolean, interrupted?: boolean} & Ending
+ *     & {part?: PlacedPart}
  *   | {type: "trimmed", oldest: number}
  * )} Change
  */
@@ -89,6 +97,7 @@
  * @property {string} [follows] Fail with 409 unless the send with this key is stored.
  * @property {number} [ifMatch] Fail with 412 unless this is the channel's newest `seq`. Such a send is a
  *   request: it does not wait in `pending`.
+ * @property {number} [supersedes] In a conversation with an agent: replaces the user's turns from this `seq` on.
  * @property {number} [timestamp] For imports. Needs `manage` and `impersonate`.
  */
 
@@ -133,6 +142,7 @@
  * @property {Data} [data]
  * @property {number} [thread]
  * @property {readonly string[]} [mentions]
+ * @property {number} [supersedes]
  */
 
 /**

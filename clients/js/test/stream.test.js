@@ -5,8 +5,9 @@ import { it } from "node:test";
 import { ID, page, scripted } from "./support/scripted.js";
 
 /** A stream whose message is stored as seq 1. */
-async function opened(t) {
+async function opened(t, features) {
   const script = await scripted(t);
+  script.features = features;
   const channel = await script.join({}, "0");
   const stream = channel.stream();
   await script.receive("ack", { nonce: script.sent("send")[0].nonce, seq: 1, message: "", streaming: true });
@@ -103,4 +104,54 @@ it("a stream outlives `leave` and a new join, and the channel is left when it en
   again.leave();
   await ack(0);
   assert.deepEqual([(await ended).message, sent("leave").length], ["a", 2]);
+});
+
+it("a part keeps its place, and only its last waiting version is sent", async (t) => {
+  const { stream, sent, ack } = await opened(t, ["parts"]);
+  const tool = (state) => ({ id: "t", type: "tool-sample", state });
+  for (const text of "🙂bcdefgh") stream.write(text);
+  stream.part(tool(1));
+  stream.write("i");
+  stream.part(tool(2));
+  await ack(-1);
+  stream.part(tool(3));
+  const flushed = t.mock.fn();
+  stream.flush().then(flushed);
+  await ack(-2);
+  assert.equal(flushed.mock.callCount(), 0);
+  const ended = stream.end();
+  await ack(-1);
+  assert.equal(flushed.mock.callCount(), 1);
+  const contents = sent("append").map(({ text, part }) => part ?? text);
+  assert.deepEqual(contents.slice(8), [tool(2), "i", tool(3), ""]);
+  assert.deepEqual((await ended).parts, [{ ...tool(3), text_offset: 9 }]);
+  for (const bad of [undefined, { id: "t" }, { id: 1, type: "a" }, tool("x".repeat(65_536))])
+    assert.throws(() => stream.part(bad), TypeError);
+});
+
+it("a node that would ignore `part` or `supersedes` gets neither", async (t) => {
+  const { channel, stream, sent, answers } = await opened(t);
+  answers.push(page({ id: ID }));
+  stream.part({ id: "t", type: "step-start" });
+  await assert.rejects(stream.end(), { status: 501 });
+  await assert.rejects(channel.send("again", { supersedes: 1 }), { status: 501 });
+  assert.deepEqual([sent("append").length, sent("send").length], [0, 1]);
+  assert.throws(() => channel.stream({ supersedes: 1 }), TypeError);
+});
+
+it("a reader adds, replaces and removes parts", async (t) => {
+  const { channel, receive } = await opened(t);
+  const [a, b] = [..."ab"].map((id, text_offset) => ({ id, type: "sample", text_offset }));
+  let changes = 0;
+  for (const [type, fields, parts] of [
+    ["appended", { part: { ...a, old: true } }, [{ ...a, old: true }]],
+    ["appended", { text: "x", part: b }, [{ ...a, old: true }, b]],
+    ["appended", { part: a }, [a, b]],
+    ["edited", { message: "" }, undefined],
+    ["edited", { message: "y", parts: [b] }, [b]],
+    ["deleted", {}, undefined],
+  ]) {
+    await receive(type, { seq: 1, pos: `1.${++changes}`, text: "", ...fields });
+    assert.deepEqual(channel.state.messages[0].parts, parts);
+  }
 });

@@ -47,7 +47,7 @@ export async function scripted(t, options) {
       script.deliver(type, fields);
       await settle();
     },
-    hello: () => script.receive("hello", { node: 1, username: "sample-a" }),
+    hello: () => script.receive("hello", { node: 1, username: "sample-a", features: script.features }),
     joined: (seq = 0, pos = undefined) => script.receive("joined", { seq, pos, count: 0, users: [] }),
     /** Without `pos`, the node is of a version that has no positions. */
     async join(channelOptions, pos) {
