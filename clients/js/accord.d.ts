@@ -237,6 +237,10 @@ type Message = {
      */
     supersedes?: number | undefined;
     /**
+     * Of a job's question: the `id` of the command.
+     */
+    job?: string | undefined;
+    /**
      * Of a job's question: the length of the job's answer when it was asked.
      */
     answer_offset?: number | undefined;

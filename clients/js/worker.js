@@ -5,6 +5,7 @@ import { agentPath } from "./agents/path.js";
 import { Emitter } from "./src/emitter.js";
 import { checkArgument, checkIntegers } from "./src/error.js";
 import { abortable, withDeadline } from "./src/retry.js";
+import { CLAIM_WAIT_MS, nextClaim } from "./worker/claims.js";
 import { Cluster, LEASE_MS_MAX, LEASE_MS_MIN, pause } from "./worker/cluster.js";
 import { Run } from "./worker/run.js";
 
@@ -27,7 +28,7 @@ export * from "./worker/job.js";
 /**
  * @typedef {object} WorkerEvents
  * @property {JobEnd & {job: Job}} end A run of the handler has ended.
- * @property {AccordError} warning A claim has failed and will be retried, or a handler hangs.
+ * @property {AccordError} warning A claim has failed and will be retried, a handler hangs, or parts are left out.
  */
 
 /** The default `lease_ms` of a webhook. */
@@ -36,8 +37,6 @@ const WEBHOOK_LEASE_MS = 300_000;
 const GRACE_MS_MAX = 86_400_000;
 /** How long a stopping worker tries to return its interrupted jobs. */
 const RETURN_MS = 5_000;
-/** A stopping worker waits for its last claim, because an aborted request may have taken a job. */
-const CLAIM_WAIT_MS = 1_000;
 /** How long a handler keeps its slot after its run has ended. */
 const HUNG_MS = 10_000;
 
@@ -133,19 +132,16 @@ export class Worker extends Emitter {
       if (this.hasListener("warning")) this.emit("warning", error);
       else if (isFirst) console.error(`Accord cannot claim jobs, and retries. ${error.message}`);
     };
-    const isExpected = (/** @type {any} */ body) => body === undefined || body?.lease;
-    const options = {
-      signal,
-      requestSignal: this.#lastClaim.signal,
-      waitMs: CLAIM_WAIT_MS,
-      isExpected,
-      onRetry,
-    };
+    const options = { signal, requestSignal: this.#lastClaim.signal, onRetry };
     while (!signal.aborted) {
       if (this.#handlers >= concurrency) await abortable(this.#freeSlot(), signal).catch(() => {});
-      const claim = await this.#cluster.poll(path, { lease_ms: leaseMs, steps: true }, options);
+      const claim = await nextClaim(this.#cluster, path, { lease_ms: leaseMs, steps: true }, options);
       if (!claim) continue;
-      const run = new Run(this.#cluster, claim, { ...grantOf(claim), allowEdits });
+      const run = new Run(this.#cluster, claim, {
+        ...grantOf(claim),
+        allowEdits,
+        warn: (error) => this.#warn(error),
+      });
       if (signal.aborted && run.canRelease) this.#runs.set(run, run.decline());
       else this.#run(run, handler);
     }
@@ -186,9 +182,13 @@ export class Worker extends Emitter {
     this.#lingering.delete(waiting);
     if (waiting.signal.aborted) return;
     const message = `The handler of job ${job.id} ignores job.signal, and no longer counts toward concurrency.`;
-    if (this.hasListener("warning"))
-      this.emit("warning", new AccordError(message, 0, "/problems/handler-hung"));
-    else console.error(message);
+    this.#warn(new AccordError(message, 0, "/problems/handler-hung"));
+  }
+
+  /** @param {AccordError} error */
+  #warn(error) {
+    if (this.hasListener("warning")) this.emit("warning", error);
+    else console.error(error.message);
   }
 }
 
@@ -211,7 +211,7 @@ export function runJob(urls, { body, headers }, handler, options = {}) {
   const attempt = Number(fields.get("Accord-Attempt"));
   checkArgument(secret && attempt >= 1, "The request lacks the header Accord-Lease or Accord-Attempt.");
   checkArgument(body?.job, "body must be the request's parsed JSON.");
-  const terms = { secret, leaseMs, allowEdits };
+  const terms = { secret, leaseMs, allowEdits, warn: console.error };
   return new Run(new Cluster(urls, options), { ...body, attempt }, terms).execute(handler);
 }
 

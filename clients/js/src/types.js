@@ -50,6 +50,7 @@
  * @property {readonly string[]} [mentions] The users whom the author has mentioned.
  * @property {readonly PlacedPart[]} [parts] Tool calls, reasoning and the like, in order.
  * @property {number} [supersedes] The `seq` from which this message replaces its author's turns with an agent.
+ * @property {string} [job] Of a job's question: the `id` of the command.
  * @property {number} [answer_offset] Of a job's question: the length of the job's answer when it was asked.
  * @property {number} [answer_parts] Of a job's question: the number of parts that the answer had then.
  * @property {{count: number, last_seq: number, visible?: number}} [replies] Of a root. `visible` omits deleted replies.

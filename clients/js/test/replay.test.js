@@ -22,9 +22,9 @@ async function ticks(count) {
 
 /** Returns a list of calls, some of which hold further lists. */
 function randomProgram(random, path = "") {
-  const kinds = ["step", "flaky", "caught", "ask", "sleep", "nested", "parallel", "parallel"];
+  const kinds = ["step", "flaky", "caught", "ask", "sleep", "tool", "nested", "parallel", "parallel"];
   return Array.from({ length: 1 + random(3) }, (_, index) => {
-    const [id, kind] = [path + index, kinds[random(path.length < 4 ? kinds.length : 5)]];
+    const [id, kind] = [path + index, kinds[random(path.length < 4 ? kinds.length : 6)]];
     const branches = [...({ nested: "a", parallel: "abc" }[kind] ?? "")];
     return { id, kind, branches: branches.map((name) => randomProgram(random, id + name)) };
   });
@@ -34,6 +34,7 @@ async function checkRandomJob(seed) {
   const random = generator(seed);
   const program = randomProgram(random);
   const node = new FakeJob({ level: 11 + random(2) });
+  const hasParts = node.level === 12;
   // A failed assertion within a handler would only fail an attempt.
   const faults = [];
   const [tried, fallbacks, results] = [new Set(), new Set(), new Map()];
@@ -73,6 +74,13 @@ async function checkRandomJob(seed) {
       const { message } = await job.ask("Approve?", { data: { id }, key: id.endsWith("0") ? id : undefined });
       if (message !== `re ${id}`) faults.push(`${id} got ${message}`);
     },
+    async tool(job, { id }) {
+      await job.part({ id, type: "called" });
+      await ticks(random(12));
+      await step(job, id, () => job.part({ id, type: "ran" }));
+      await ticks(random(12));
+      if (id.endsWith("0")) await job.part({ id, type: "shown" });
+    },
     sleep: (job) => job.sleep(1),
     nested: (job, { id, branches }) => step(job, id, () => run(job, branches[0])),
     parallel: (job, { branches }) => Promise.all(branches.map((branch) => run(job, branch))),
@@ -81,18 +89,35 @@ async function checkRandomJob(seed) {
     for (const call of list) await calls[call.kind](job, call);
   }
 
-  await node.finish((job) => run(job, program));
+  await node.finish(async (job) => {
+    await calls.flaky(job, { id: "first" }).catch(async (cause) => {
+      await step(job, "report");
+      throw new RetryLater(1, { cause });
+    });
+    await run(job, program);
+  });
   const flatten = (list) => list.flatMap((call) => [call, ...call.branches.flatMap(flatten)]);
   const idsOf = (kind) => flatten(program).flatMap((call) => (call.kind === kind ? call.id : []));
   assert.deepEqual(faults, []);
   assert.equal(node.state, "done", node.log.at(-1).error);
   assert.deepEqual(node.questions.map(({ data }) => data.id).sort(), idsOf("ask"));
+  if (hasParts)
+    assert.deepEqual(
+      [...node.parts.values()].map(({ id, type }) => `${id} ${type}`).sort(),
+      idsOf("tool").map((id) => `${id} ${id.endsWith("0") ? "shown" : "ran"}`),
+    );
   assert.deepEqual(node.text.split(" ").slice(0, -1).sort(), idsOf("step"));
 }
 
-it("ends random jobs, with each question, saved step and text once", async (t) => {
-  // Without timers, the seed decides the order of all events.
+it("ends random jobs, with each question, saved step, text and part once", async (t) => {
+  // With a mock clock, the seed decides the order of all events.
   t.mock.timers.enable({ apis: ["setTimeout"] });
+  t.mock.method(performance, "now", () => 0);
+  let clock = setImmediate(function advance() {
+    t.mock.timers.tick(10);
+    clock = setImmediate(advance);
+  });
+  t.after(() => clearImmediate(clock));
   for (let seed = SEED; seed < SEED + CASES; seed++)
     await checkRandomJob(Math.imul(seed, 0x9e3779b1)).catch((cause) => {
       throw new Error(`Replay with SEED=${seed} CASES=1 node --test test/replay.test.js`, { cause });
@@ -149,6 +174,8 @@ describe("a question", () => {
       [[{ key: "added" }, { key: "old" }], { messages: undefined }, "7,re added,re old"],
       [[y, x], { messages: undefined }, "7,re y,re x"],
       [[x], { messages: [{ ...posted, message: "Other?" }] }, "7,re x"],
+      [[y, x], { messages: undefined, question: posted }, "7,re y,yes"],
+      [[y, x], { input: undefined, question: posted }, "7,re y,"],
       [[x], { input: undefined }, "7,"],
       [[{ key: "added" }], { input: undefined }, "7,re added"],
     ])
@@ -230,6 +257,64 @@ describe("a replay", () => {
     }
   });
 
+  it("runs a failed step again after another step only for a RetryLater", async () => {
+    const later = (cause) => Promise.reject(new RetryLater(1, { cause }));
+    const saga = (job) =>
+      job
+        .step("pay", () => (job.attempt < 3 ? decline() : "paid"))
+        .catch(async (error) => {
+          await job.step("undo", () => {});
+          throw error;
+        });
+    for (const handler of [saga, (job) => job.step("outer", () => saga(job))]) {
+      const { state, attempt, log } = await new FakeJob().finish(handler);
+      assert.deepEqual([state, attempt], ["failed", 1]);
+      assert.match(log.at(-1).detail, /sample refusal.*"pay".*RetryLater/);
+      const retried = await new FakeJob().finish((job) => handler(job).catch(later));
+      assert.deepEqual([retried.text, retried.attempt], ["paid", 3]);
+      const node = new FakeJob();
+      await node.runOnce((job) => handler(job).catch(decline));
+      assert.match(node.log.at(-1).detail, /"pay".*RetryLater/);
+    }
+  });
+
+  it("runs a step again after a loop of tries and sleeps", async () => {
+    for (const giveUp of [(last) => last, () => new RetryLater(1)]) {
+      const node = await new FakeJob().finish(async (job) => {
+        for (let tries = 1; ; tries++) {
+          const result = await job
+            .step("pay", () => (job.attempt === 1 ? decline() : "paid"))
+            .catch((error) => error);
+          if (result === "paid") return result;
+          await job.sleep(1);
+          if (tries === 3) throw giveUp(result);
+        }
+      });
+      assert.deepEqual([node.text, node.attempt], ["paid", 2]);
+    }
+  });
+
+  it("lets no step win a race that it has lost to a timer", async () => {
+    const node = await new FakeJob().finish(async (job) => {
+      const slow = job.step("slow", () => ticks(40).then(() => "slow"));
+      const winner = await Promise.race([slow, ticks(9).then(() => "timer")]);
+      await job.ask(winner);
+      return winner;
+    });
+    assert.equal(node.text, "timer");
+  });
+
+  it("keeps the markers and the inner errors of a failure", async () => {
+    const marker = Symbol.for("sample");
+    const node = await new FakeJob().finish(async (job) => {
+      const thrown = Object.assign(new AggregateError([new Error("inner")]), { [marker]: true });
+      const error = await job.step("a", () => Promise.reject(thrown)).catch((caught) => caught);
+      await job.sleep(1);
+      return `${error[marker]} ${error.errors[0].message}`;
+    });
+    assert.equal(node.text, "true inner");
+  });
+
   it("stops if an error of an unknown class leads to another path", async () => {
     const tests = {
       done: (error) => error.code === "declined",
@@ -245,6 +330,41 @@ describe("a replay", () => {
       assert.deepEqual([node.state, node.attempt], [state, 1]);
     }
   });
+});
+
+describe("parts", () => {
+  const large = "x".repeat(60_000);
+  async function handler(job) {
+    await job.stream("🙂");
+    await job.step("tools", async () => {
+      for (const id of "abcdea") await job.part({ id, type: "sample", large }).then(() => job.stream(id));
+    });
+    await job.sleep(1);
+    if (job.attempt === 1) throw new Error("sample failure");
+  }
+
+  it("keep their places in a new attempt, and are not sent again after a wait", async () => {
+    const { parts, log } = await new FakeJob().finish(handler);
+    assert.equal(`${[...parts.values()].map(({ id, at }) => id + at)}`, "a2,b3,c4,d5,e6");
+    assert.ok(!log.some(({ restart }) => restart));
+  });
+
+  it("are left out with a warning on an older node, and refused without a streamed reply", async (t) => {
+    const warn = t.mock.fn();
+    const older = await new FakeJob({ level: 11 }).finish(handler, { warn });
+    assert.deepEqual([older.text, warn.mock.callCount()], ["🙂abcdea", 1]);
+    const { state, attempt } = await new FakeJob({ reply: "message" }).finish(handler);
+    assert.deepEqual([state, attempt], ["failed", 1]);
+  });
+});
+
+it("replaces half a surrogate pair, and lets a handler mark its answer as cut", async () => {
+  const half = "🙂"[0];
+  const node = await new FakeJob().finish(async (job) => {
+    const { message } = await job.ask(half, { data: { half } });
+    return { message: message + (await job.step("a", () => [half, "\\ud83d"])) + half, truncated: true };
+  });
+  assert.deepEqual([node.text, node.log.at(-1).truncated], ["re \ufffd\ufffd,\\ud83d\ufffd", true]);
 });
 
 it("uploads each step once, also with a long text", async () => {
@@ -269,7 +389,9 @@ for (const level of [11, 12])
         return (await node.finish((job) => job.text, options)).log.at(-1);
       };
       const ask = (job) => job.ask("Sure?");
-      assert.match((await edited(ask)).error, /edited/);
+      const { error, reason } = await edited(ask);
+      assert.match(error, /edited/);
+      assert.equal(reason, level === 12 ? "edited" : undefined);
       assert.equal((await edited(ask, { allowEdits: true })).message, "5000");
       assert.equal((await edited(decline)).message, "5000");
     });
@@ -286,7 +408,12 @@ for (const level of [11, 12])
       for (const [reply, handler, lengthMin, isCut] of [
         ["stream", () => long, long.length, false],
         ["stream", (job) => job.stream(long).then(() => long), long.length, false],
-        ["stream", (job) => job.stream("Thinking").then(() => long), 5_400, true],
+        [
+          "stream",
+          (job) => job.stream("Thinking").then(() => long),
+          level === 12 ? long.length : 5_400,
+          level < 12,
+        ],
         ["stream", () => huge, 349_500, true],
         ["message", () => ({ message: long, data: { a: 1 } }), 5_400, true],
         ["message", (job) => job.stream(long).then(() => job.sleep(1)), 5_400, true],

@@ -83,7 +83,7 @@ describe("a worker", () => {
     return worker;
   }
 
-  it("reads the question that an older worker has posted, to match its reply", async (t) => {
+  it("matches the reply to an older worker's question, without the right to read", async (t) => {
     const command = await cluster.post(channel, "/bot go");
     const { lease } = await until("a claim", () =>
       cluster.request(`/api/servers/${channel.server}/agents/bot/claim`, {}),
@@ -97,9 +97,23 @@ describe("a worker", () => {
     });
     assert.ok(response.ok, await response.text());
     await reply(command, "yes");
-    const token = cluster.token("sample-worker", { allow: ["work", "read"] });
-    work(t, async (job) => (await job.ask("Sure?", { data })).message, { token });
+    work(t, async (job) => (await job.ask("Sure?", { data })).message);
     assert.equal((await answerOf(command)).message, "yes");
+  });
+
+  it("waits in a long peek while it is idle, and replaces streamed text with a long result", async (t) => {
+    const { mock } = t.mock.method(globalThis, "fetch");
+    const long = "x".repeat(20_000);
+    work(t, async (job) => {
+      await job.stream("Thinking");
+      await job.part({ id: "a", type: "sample" });
+      return long;
+    });
+    const isLongPeek = ({ arguments: [, init] }) => /"wait_ms":20000.*"peek":true/.test(init?.body);
+    await until("a long peek", () => mock.calls.some(isLongPeek));
+    const { message, parts, truncated } = await answerOf(await cluster.post(channel, "/bot"));
+    assert.ok(message === long && !truncated);
+    assert.deepEqual(parts, [{ id: "a", type: "sample", text_offset: 0 }]);
   });
 
   it("batches text, and never splits a surrogate pair", async (t) => {
@@ -289,7 +303,8 @@ describe("a worker", () => {
     const { fetch } = globalThis;
     const spy = t.mock.method(globalThis, "fetch", async (url, init) => {
       const response = await fetch(url, init);
-      if (url.endsWith("/claim") && response.status === 200) first.stop({ graceMs: 600_000 });
+      if (url.endsWith("/claim") && response.status === 200 && !init.body.includes("peek"))
+        first.stop({ graceMs: 600_000 });
       return response;
     });
     const first = work(t, () => "first", { leaseMs: 3_600_000 });

@@ -1,16 +1,19 @@
-// Batches the text of an answer into the appends of one lease, and drops the text that exceeds its limit.
+// Batches the text and parts of an answer into the appends of one lease, and drops what exceeds its limit.
 //
-// Invariant: an index keeps the text that it was first sent with, so the lease can retry an append safely.
+// Invariant: an index keeps the content that it was first sent with, so the lease can retry an append safely.
 
 import { AccordError } from "../accord.js";
 import { Timer } from "../src/retry.js";
 import { byteLength, cutToBytes, wellFormed } from "./text.js";
 
+/** @import { Part } from "../accord.js" */
+
 /** Each append is a commit. Readers still see 20 updates a second. */
 const BATCH_MS = 50;
 /** In UTF-16 code units. At most 12 KiB of UTF-8, below the default `message_bytes_max`. */
 const APPEND_LENGTH_MAX = 4_096;
-/** A writer waits while more text than this is unsent. */
+/** A writer waits while more text or more parts than this are unsent. */
+const BUFFER_PARTS_MAX = 16;
 const BUFFER_LENGTH_MAX = 65_536;
 
 export class Appends {
@@ -18,6 +21,8 @@ export class Appends {
   #limits;
   #onError;
   #buffer = "";
+  /** @type {Map<string, {part: Part, at: number}>} The unsent parts by id, with their places in the buffer. */
+  #parts = new Map();
   #index = 0;
   #timer = new Timer();
   #isScheduled = false;
@@ -40,9 +45,14 @@ export class Appends {
     this.#onError = onError;
   }
 
-  /** @param {string} text */
-  write(text) {
-    this.#buffer += text;
+  /** @param {string | Part} item */
+  write(item) {
+    if (typeof item === "string") {
+      this.#buffer += item;
+    } else {
+      const end = this.#buffer.length - Number(/[\ud800-\udbff]/.test(this.#buffer.slice(-1)));
+      this.#parts.set(item.id, { part: item, at: this.#parts.get(item.id)?.at ?? end });
+    }
     if (this.#isScheduled) return;
     this.#isScheduled = true;
     this.#timer.set(BATCH_MS, () => this.#send(false));
@@ -50,7 +60,8 @@ export class Appends {
 
   /** Resolves when there is room for more text. */
   async ready() {
-    if (this.#buffer.length > BUFFER_LENGTH_MAX) await this.#send(false);
+    if (this.#buffer.length > BUFFER_LENGTH_MAX || this.#parts.size > BUFFER_PARTS_MAX)
+      await this.#send(false);
   }
 
   /** Resolves when all text is stored. */
@@ -59,10 +70,23 @@ export class Appends {
     if (this.#discarded) throw this.#discarded.reason;
   }
 
+  /** Empties the answer, after a flush. Returns `false` if it is not streamed, which a webhook cannot know before. */
+  async restart() {
+    try {
+      await this.#act({ text: "", restart: true });
+    } catch (error) {
+      if (isNotStreamed(error)) return false;
+      throw error;
+    }
+    [this.bytes, this.cut] = [0, undefined];
+    return true;
+  }
+
   /** @param {unknown} reason */
   discard(reason) {
     this.#discarded ??= { reason };
     this.#buffer = "";
+    this.#parts.clear();
     this.#timer.clear();
   }
 
@@ -72,23 +96,27 @@ export class Appends {
       this.#timer.clear();
       this.#isScheduled = false;
       // Text that arrives meanwhile waits for the next batch.
-      for (let left = this.#buffer.length; left > 0; ) {
-        const text = this.#take(isLast);
-        if (!text) return;
-        left -= text.length;
-        if (!this.cut) await this.#append(wellFormed(text));
+      for (let left = this.#buffer.length + this.#parts.size; left > 0; ) {
+        const { text, part } = this.#take(isLast);
+        if (!text && !part) return;
+        left -= text.length + (part ? 1 : 0);
+        if (!this.cut) await this.#append(wellFormed(text), part);
       }
     });
     this.#sending.catch(this.#onError);
     return this.#sending;
   }
 
-  /** @param {string} whole */
-  async #append(whole) {
+  /**
+   * @param {string} whole
+   * @param {Part} [part]
+   */
+  async #append(whole, part) {
     let text = cutToBytes(whole, this.#limits.bytesMax - this.bytes);
     if (text !== whole) [this.cut, text] = ["full", text + this.#limits.mark];
     try {
-      if (text) await this.#lease.act("append", { index: this.#index++, text });
+      // An older node would ignore a part beside a text, but refuses an append without one.
+      if (text || part) await this.#act(part ? { part } : { text });
       this.bytes += byteLength(text);
     } catch (error) {
       if (!isTooLarge(error)) throw error;
@@ -96,19 +124,37 @@ export class Appends {
     }
   }
 
+  /** @param {object} fields */
+  async #act(fields) {
+    await this.#lease.act("append", { index: this.#index, ...fields });
+    this.#index++;
+  }
+
   /**
    * Takes the next append from the buffer. It never splits a surrogate pair.
    * @param {boolean} isLast
    */
   #take(isLast) {
-    let text = cutToBytes(this.#buffer.slice(0, APPEND_LENGTH_MAX), this.#limits.appendBytesMax);
-    if (!isLast || text !== this.#buffer) text = text.replace(/[\ud800-\udbff]$/, "");
+    const [next] = this.#parts.values();
+    if (next?.at === 0) {
+      this.#parts.delete(next.part.id);
+      return { text: "", part: next.part };
+    }
+    const before = this.#buffer.slice(0, next?.at);
+    let text = cutToBytes(before.slice(0, APPEND_LENGTH_MAX), this.#limits.appendBytesMax);
+    if (!(isLast || next) || text !== before) text = text.replace(/[\ud800-\udbff]$/, "");
     this.#buffer = this.#buffer.slice(text.length);
-    return text;
+    for (const waiting of this.#parts.values()) waiting.at -= text.length;
+    return { text };
   }
 }
 
 /** @param {unknown} error */
 export function isTooLarge(error) {
   return error instanceof AccordError && error.status === 413;
+}
+
+/** @param {unknown} error */
+export function isNotStreamed(error) {
+  return error instanceof AccordError && error.problem === "/problems/not-streaming";
 }

@@ -1,9 +1,10 @@
 // What a handler sees of a job.
 
 import { checkArgument, checkIntegers, checkText, parseData } from "../src/error.js";
-import { byteLength } from "./text.js";
+import { parsePart } from "../src/fields.js";
+import { byteLength, wellFormedJson } from "./text.js";
 
-/** @import { Data, Message, StateRead, Transaction } from "../accord.js" */
+/** @import { Data, Message, Part, StateRead, Transaction } from "../accord.js" */
 
 /**
  * @typedef {Pick<Message, "id" | "seq" | "timestamp" | "username" | "message">
@@ -24,6 +25,7 @@ import { byteLength } from "./text.js";
  * @property {unknown} [checkpoint]
  * @property {Record<string, unknown>} [steps]
  * @property {JobMessage} [input]
+ * @property {JobMessage} [question]
  * @property {number} [command_revision] Present from feature level 12, which has steps and `release`.
  * @property {number} [message_bytes_max]
  * @property {number} [answer_bytes_max]
@@ -35,6 +37,7 @@ import { byteLength } from "./text.js";
  * @property {Data} [data]
  * @property {Omit<Transaction, "message">} [state] Commits together with the reply.
  * @property {{input_tokens: number, output_tokens: number}} [usage]
+ * @property {boolean} [truncated] Marks the answer as cut off.
  */
 
 /** @typedef {string | JobResult | undefined | void} HandlerResult A string is the result's `message`. */
@@ -52,6 +55,7 @@ import { byteLength } from "./text.js";
  * @typedef {object} JobHost The run behind a job.
  * @property {AbortSignal} signal
  * @property {(source: Iterable<string> | AsyncIterable<string>) => Promise<void>} stream
+ * @property {(part: Part) => Promise<void>} part
  * @property {(name: string, action: () => unknown) => Promise<any>} step
  * @property {(wait: Wait) => Promise<any>} wait
  */
@@ -72,8 +76,8 @@ export class RetryLater extends Error {
 
   /**
    * @param {number} afterMs At most an hour of it counts.
-   * @param {{cause?: unknown}} [options] If `cause` is the error of a step, that step runs again. Any other `cause`
-   *   keeps all caught failures.
+   * @param {{cause?: unknown}} [options] If `cause` is the error of a step, that step runs again. Without a `cause`,
+   *   the failed steps run again that no other step or question has followed.
    */
   constructor(afterMs, options) {
     checkArgument(Number.isFinite(afterMs), "afterMs must be a number.");
@@ -121,6 +125,15 @@ export class Job {
   }
 
   /**
+   * Adds a part after the text so far, or replaces the one with its `id`. The agent needs `reply: "stream"`.
+   * @param {Part} part
+   * @returns {Promise<void>} Resolves once the part is queued.
+   */
+  part(part) {
+    return this.#host.part(parsePart(wellFormedJson(part)));
+  }
+
+  /**
    * Runs an action and saves its result as JSON. Later runs of the handler get that result instead, or a copy of
    * the error if the handler has caught it.
    * @template T
@@ -142,6 +155,7 @@ export class Job {
    * @returns {Promise<JobMessage | undefined>} `undefined` after the timeout.
    */
   ask(question, { key, data, timeoutMs } = {}) {
+    [question, data] = [wellFormedJson(question), wellFormedJson(data)];
     checkText(question);
     checkArgument(question.trim(), "A question needs a text.");
     checkIntegers({ timeoutMs }, 0, WAIT_MS_MAX);

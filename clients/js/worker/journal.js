@@ -17,6 +17,10 @@ import { byteLength, wellFormed } from "./text.js";
  * @property {number} [failures] The failed tries before the result.
  * @property {string} [text] The text that a step streamed.
  * @property {number} [pieces] The number of further entries that hold the text instead.
+ * @property {import("../accord.js").PlacedPart[]} [parts] The parts that a step added.
+ * @property {number} [partCount] The number of further entries that hold the parts instead.
+ * @property {{key: string, ms: number}} [after] The last call that began beside the step, and the step's duration.
+ * @property {string[]} [kept] The keys of the saved failures within a step that caused its own.
  * @property {string} [slot] The key of a question's reply.
  * @property {number} [misses] Of a wait: the runs in a row, up to its own, that did not pass the newest wait.
  */
@@ -40,6 +44,8 @@ export class Journal {
   #names;
   /** @type {Map<string, Entry | false>} Steps to upload. A node cannot delete a step, so `false` replaces it. */
   #unsent = new Map();
+  /** @type {Set<string>} The loaded entries with text or parts that this run has not replayed. */
+  #unread = new Set();
   /** The JSON of the last checkpoint that this run has stored. */
   #checkpoint = "";
   /** Orders the checkpoints. A request that has timed out can still arrive after a later one. */
@@ -64,11 +70,14 @@ export class Journal {
     for (const [, entry] of all) if (entry) this.#order = Math.max(this.#order, entry.order ?? 0);
     for (const [key, entry] of all) {
       if (!entry) continue;
+      if (entry.text || entry.pieces || entry.parts || entry.partCount) this.#unread.add(key);
       const isStored = entry === steps[key] || JSON.stringify(entry) === JSON.stringify(steps[key]);
       if (isStored) this.#entries.set(key, entry);
       else this.set(key, entry);
     }
     if (waiting) this.set(waiting.key, { value: request.input, misses: waiting.misses });
+    /** The key of the wait that the request's `input` and `question` belong to, if the checkpoint still has it. */
+    this.lastWait = waiting?.key;
     /** The wait that this run continues, if its attempt is the same. */
     this.waiting = waiting?.attempt === request.attempt ? waiting : undefined;
     /** Whether the results may belong to another text of the command. */
@@ -86,9 +95,22 @@ export class Journal {
   }
 
   /** @param {string} key */
-  textOf(key) {
-    const { text, pieces: length = 0 } = this.get(key) ?? {};
-    return text ?? Array.from({ length }, (_, index) => this.get(subkey(key, "text", index))?.text).join("");
+  outputOf(key) {
+    const { text, pieces = 0, parts, partCount = 0 } = this.#read(key) ?? {};
+    /** @type {(kind: "text" | "part", length: number) => (Entry | undefined)[]} */
+    const read = (kind, length) => Array.from({ length }, (_, index) => this.#read(subkey(key, kind, index)));
+    return {
+      text:
+        text ??
+        read("text", pieces)
+          .map((entry) => entry?.text)
+          .join(""),
+      parts: parts ?? read("part", partCount).map((entry) => entry?.value),
+    };
+  }
+
+  get hasUnreadOutput() {
+    return [...this.#unread].some((key) => this.#entries.has(key));
   }
 
   nextOrder() {
@@ -99,8 +121,17 @@ export class Journal {
    * @param {string} key
    * @param {Partial<Entry>} fields
    */
-  set(key, { order = this.nextOrder(), text, ...fields }) {
-    const entry = { ...fields, order, text: text ? wellFormed(text) : undefined };
+  set(key, { order = this.nextOrder(), text, parts, ...fields }) {
+    const entry = {
+      ...fields,
+      order,
+      text: text ? wellFormed(text) : undefined,
+      parts: parts?.length ? parts : undefined,
+    };
+    if (entry.parts && byteLength(JSON.stringify(entry)) > STEP_BYTES_MAX) {
+      for (const [index, value] of entry.parts.entries()) this.set(subkey(key, "part", index), { value });
+      [entry.parts, entry.partCount] = [undefined, entry.parts.length];
+    }
     if (entry.text && byteLength(JSON.stringify(entry)) > STEP_BYTES_MAX) {
       const pieces = entry.text.match(PIECE) ?? [];
       for (const [index, text] of pieces.entries()) this.set(subkey(key, "text", index), { text });
@@ -146,6 +177,12 @@ export class Journal {
     return saving;
   }
 
+  /** @param {string} key */
+  #read(key) {
+    this.#unread.delete(key);
+    return this.get(key);
+  }
+
   /** Returns the oldest unsent steps that fit one request. */
   #nextBatch() {
     const batch = [];
@@ -189,7 +226,7 @@ export class Journal {
 /**
  * Returns the key of an entry that belongs to another, without being within it.
  * @param {string} key
- * @param {"text" | "try"} kind
+ * @param {"text" | "part" | "try"} kind
  * @param {number} index
  */
 export function subkey(key, kind, index) {

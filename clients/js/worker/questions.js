@@ -34,17 +34,16 @@ export class Questions {
   }
 
   /**
-   * Binds the replies that an older worker has saved, if the channel shows the questions that they answer.
+   * Binds the replies that an older worker has saved, if the request or the channel shows their questions.
+   * @param {import("./job.js").JobRequest} request
    * @param {(seq: number) => Promise<Message[]>} readBefore
    */
-  async bindOlderReplies(readBefore) {
+  async bindOlderReplies({ input, question }, readBefore) {
     for (const [slot, { value: reply }] of this.#journal.entries()) {
       const call = parseCall(slot);
-      if (call?.kind !== "ask" || !reply || this.#boundSlots.has(slot)) continue;
-      const questions = (await readBefore(reply.seq)).filter((each) => each.agent && !each.reply_to);
-      const posted =
-        questions.find(({ id }) => id === reply.reply_to) ??
-        questions.find(({ seq }) => seq === reply.thread);
+      if (call?.kind !== "ask" || this.#boundSlots.has(slot)) continue;
+      const isLast = slot === this.#journal.lastWait || (reply?.id && reply.id === input?.id);
+      const posted = (isLast && question) || (reply && findQuestion(await readBefore(reply.seq), reply));
       if (!posted || posted.message !== call.name) continue;
       const identity = digest([posted.message, posted.data]);
       for (let count = 0; !this.#boundSlots.has(slot); count++) {
@@ -104,4 +103,13 @@ export class Questions {
     this.#journal.set(key, { slot });
     this.#boundSlots.add(slot);
   }
+}
+
+/**
+ * @param {Message[]} messages
+ * @param {Message} reply
+ */
+function findQuestion(messages, { reply_to, thread }) {
+  const questions = messages.filter((each) => each.agent && !each.reply_to);
+  return questions.find(({ id }) => id === reply_to) ?? questions.find(({ seq }) => seq === thread);
 }

@@ -6,27 +6,27 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { AccordError } from "../accord.js";
-import { checkArgument, checkText, copyJson, parseData, parseId } from "../src/error.js";
-import { parseTransaction } from "../src/fields.js";
-import { abortable, throwIfAborted } from "../src/retry.js";
+import { checkArgument, copyJson, parseId } from "../src/error.js";
+import { abortable, Timer, throwIfAborted } from "../src/retry.js";
 import { ANSWER_BYTES_MAX, Answer } from "./answer.js";
+import { isNotStreamed } from "./appends.js";
 import { pause } from "./cluster.js";
+import { describeFailure, EDITED, parseResult } from "./ending.js";
 import { restoreError, saveError } from "./errors.js";
-import { Job, PermanentError, RetryLater } from "./job.js";
+import { Job, PermanentError } from "./job.js";
 import { Journal } from "./journal.js";
 import { Lease } from "./lease.js";
+import { itemsOf } from "./output.js";
 import { Questions } from "./questions.js";
 import { Scope } from "./scope.js";
-import { cutToBytes, wellFormed } from "./text.js";
+import { wellFormedJson } from "./text.js";
 import { Turns } from "./turns.js";
 
-/** @import { Handler, HandlerResult, JobEnd, JobHost, JobRequest, Wait } from "./job.js" */
+/** @import { Handler, JobEnd, JobHost, JobRequest, Wait } from "./job.js" */
 /** @import { Entry } from "./journal.js" */
 
-const ERROR_BYTES_MAX = 1_000;
 /** A further attempt would send the same, and be refused again. */
 const PERMANENT_STATUSES = [400, 413, 422];
-const RESULT_FIELDS = ["message", "data", "state", "usage"];
 /** How long new work waits for a concurrent branch to replay, and how often it checks. */
 const CATCH_UP_MS = 5_000;
 const CATCH_UP_POLL_MS = 10;
@@ -35,7 +35,7 @@ const MISSES_MAX = 3;
 /** How many messages before a reply are searched for its question. */
 const QUESTION_DISTANCE_MAX = 100;
 
-const EDITED = "The command was edited after work on it had begun. Send it again.";
+const NO_PARTS = "The cluster is too old to store parts, so they are left out. Upgrade it.";
 const AMBIGUOUS = "Two open questions cannot be told apart. Give each its own key.";
 const UNSTABLE = "A question differs in each run. Give it a constant key, and its steps constant names.";
 const DIVERGED = "The handler took another path after a step's saved failure. Test errors by name or code.";
@@ -51,7 +51,9 @@ export class Run {
   #journal;
   #answer;
   #questions;
-  #readBefore;
+  #bindOlderReplies;
+  /** @type {((error: AccordError) => void) | undefined} Unset after its first call. */
+  #warn;
   /** @type {[string, Entry] | undefined} The newest finished wait, until this run reaches it. */
   #missedWait;
   #turns = new Turns();
@@ -77,17 +79,18 @@ export class Run {
   /**
    * @param {import("./cluster.js").Cluster} cluster
    * @param {JobRequest} request
-   * @param {{secret: string, leaseMs: number, claimedAt?: number, allowEdits?: boolean}} terms
+   * @param {{secret: string, leaseMs: number, claimedAt?: number, allowEdits?: boolean, warn(error: AccordError): void}} terms
    */
-  constructor(cluster, request, { claimedAt = Date.now(), allowEdits, ...grant }) {
+  constructor(cluster, request, { claimedAt = Date.now(), allowEdits, warn, ...grant }) {
     const [server, channel, job] = [request.server, request.channel, request.job].map(parseId);
+    this.#warn = warn;
     this.#attempt = request.attempt;
     this.#isLevel12 = request.command_revision !== undefined;
     this.#timeOrigin = claimedAt - performance.now();
     const channelPath = `/api/servers/${server}/channels/${channel}`;
     const path = `${channelPath}/jobs/${job}`;
     // A worker may lack the right `read`.
-    this.#readBefore = (/** @type {number} */ seq) =>
+    const readBefore = (/** @type {number} */ seq) =>
       cluster
         .request(`${channelPath}/messages?before=${seq}&limit=${QUESTION_DISTANCE_MAX}`, {
           signal: this.#signal,
@@ -105,6 +108,7 @@ export class Run {
       (error) => void this.#refuse(error),
     );
     this.#questions = new Questions(this.#journal);
+    this.#bindOlderReplies = () => this.#questions.bindOlderReplies(request, readBefore);
     this.#missedWait = this.#journal
       .entries()
       .filter(([, { misses }]) => misses !== undefined)
@@ -114,6 +118,7 @@ export class Run {
     this.job = new Job(request, {
       signal: this.#signal,
       stream: (source) => this.#track(this.#stream(source)),
+      part: (part) => this.#track(this.#part(part)),
       step: (name, action) => this.#track(this.#step(name, action)),
       wait: (wait) => this.#track(this.#wait(wait)),
     });
@@ -133,7 +138,7 @@ export class Run {
     const signal = this.#signal;
     try {
       throwIfAborted(signal);
-      const handling = this.#questions.bindOlderReplies(this.#readBefore).then(() => {
+      const handling = this.#bindOlderReplies().then(() => {
         throwIfAborted(signal);
         return handler(this.job);
       });
@@ -142,7 +147,7 @@ export class Run {
       await abortable(Promise.all(this.#calls), signal);
       this.#checkPath(this.#root);
       await abortable(this.#answer.appends.flush(), signal);
-      await this.#require(() => this.#answer.complete(parseResult(result), this.#root.text));
+      await this.#require(() => this.#answer.complete(parseResult(result), this.#root.output));
       this.#abort(new AccordError("The job is complete.", 0, "/problems/closed"));
       return { outcome: "completed" };
     } catch (error) {
@@ -188,7 +193,8 @@ export class Run {
   async #handlerFailed(error) {
     this.#phase = "failing";
     try {
-      this.#forgetCauses(this.#root, error);
+      // A further attempt would replay the failure that has ended this one.
+      this.#isPermanent = this.#forgetCauses(this.#root, error).length > 0;
     } catch (divergence) {
       return this.#fail(divergence, true);
     }
@@ -206,16 +212,11 @@ export class Run {
   async #fail(error, isPublic) {
     await this.#journal.idle;
     if (this.#end) return this.#end;
-    const detail = cutToBytes(
-      wellFormed(String(error instanceof Error ? error.message : error)),
-      ERROR_BYTES_MAX,
-    );
     const retry = !(this.#isPermanent || error instanceof PermanentError);
-    const retry_after_ms = retry && error instanceof RetryLater ? error.afterMs : undefined;
-    const body = { error: (isPublic && detail) || "The handler failed.", retry };
+    const { body, details } = describeFailure(error, { isPublic, retry }, this.#journal);
     // If this fails too, the lease expires.
     await this.#lease
-      .act("fail", this.#isLevel12 ? { ...body, detail, retry_after_ms } : body)
+      .act("fail", this.#isLevel12 ? { ...body, ...details } : body)
       .catch(() => this.abandon("The failure could not be reported."));
     return { outcome: "failed", error };
   }
@@ -228,23 +229,38 @@ export class Run {
         checkArgument(typeof text === "string", "stream takes a string, or an iterable of strings.");
         this.#write(scope, text, !this.#answer.mutedUntil);
         await this.#answer.appends.ready();
-        if (this.#root.text.length > ANSWER_BYTES_MAX) return;
+        if (this.#root.output.text.length > ANSWER_BYTES_MAX) return;
       }
     };
     throwIfAborted(this.#signal);
     await abortable(read(), this.#signal);
   }
 
+  /** @type {JobHost["part"]} */
+  async #part(part) {
+    throwIfAborted(this.#signal);
+    if (this.#isLevel12) {
+      this.#write(this.#scope, part, !this.#answer.mutedUntil);
+      return abortable(this.#answer.appends.ready(), this.#signal);
+    }
+    this.#warn?.(new AccordError(NO_PARTS, 501, "/problems/not-finalized"));
+    this.#warn = undefined;
+  }
+
   /**
    * @param {Scope} scope
-   * @param {string} text
+   * @param {string | import("../accord.js").Part} item
    * @param {boolean} isNew Whether the answer lacks it.
    */
-  #write(scope, text, isNew) {
+  #write(scope, item, isNew) {
     throwIfAborted(this.#signal);
     // One character beyond the limit is enough to cut the answer, in a replay too.
-    const kept = text.slice(0, ANSWER_BYTES_MAX + 1 - this.#root.text.length);
-    for (const each of scope.lineage) each.text += kept;
+    const kept =
+      typeof item === "string" ? item.slice(0, ANSWER_BYTES_MAX + 1 - this.#root.output.text.length) : item;
+    // Parts that the answer has no room for must not fill the job's steps.
+    if (typeof item !== "string" && isNew && this.#answer.appends.cut) return;
+    for (const each of scope.lineage) each.output.add(kept);
+    scope.hasUnsentOutput ||= !isNew && Boolean(kept);
     if (isNew && kept) this.#answer.appends.write(kept);
   }
 
@@ -258,11 +274,13 @@ export class Run {
     const hasFailed = this.#journal.get(step.tryKey) && (!result || step.failures < (result.failures ?? 0));
     const key = hasFailed ? step.tryKey : step.key;
     const saved = this.#journal.get(key);
-    this.#write(parent, this.#journal.textOf(key), !this.#journal.waiting);
+    const output = this.#journal.outputOf(key);
+    for (const item of itemsOf(output)) this.#write(parent, item, !this.#journal.waiting);
+    this.#turns.wake();
     const { entry, error } = saved
       ? { entry: saved, error: saved.error && restoreError(saved.error) }
       : await this.#runStep(parent, step, action);
-    await this.#takeTurn(entry.order);
+    await this.#takeStepTurn(parent, entry);
     if (!entry.error) return structuredClone(entry.value);
     parent.addFailure(step, error, entry);
     throw error;
@@ -284,6 +302,13 @@ export class Run {
     });
     this.#steps.add(running);
     this.#scopes.add(scope);
+    parent.lastCall = tryKey;
+    const startedAt = performance.now();
+    const outcome = () => {
+      const { text, parts } = scope.output;
+      const after = { key: parent.lastCall, ms: Math.ceil(performance.now() - startedAt) };
+      return { text, parts, after: after.key === tryKey ? undefined : after };
+    };
     try {
       if (parent.isBehind) await this.#catchUp(() => parent.isBehind);
       this.#checkPath(parent);
@@ -291,15 +316,20 @@ export class Run {
       if (parent.keepFailures(tryKey)) parent.saving = this.#require(() => this.#journal.save());
       if (parent.saving) await abortable(parent.saving, this.#signal);
       const result = await current.run({ run: this, scope }, action);
-      return { entry: await this.#require(() => this.#save(scope, result, failures)) };
+      return {
+        entry: await this.#require(() =>
+          this.#save(scope, result, { ...outcome(), failures: failures || undefined }),
+        ),
+      };
     } catch (error) {
       if (this.#signal.aborted) throw error;
-      this.#forgetCauses(scope, error);
-      const entry = { order: this.#journal.nextOrder(), error: saveError(error), text: scope.text };
+      const kept = this.#forgetCauses(scope, error);
+      const entry = { order: this.#journal.nextOrder(), error: saveError(error), kept, ...outcome() };
       // Results of a lower order are still being saved, and must reach the handler first.
       await this.#journal.idle;
       return { entry, error };
     } finally {
+      if (scope.hasUnsentOutput && !scope.hasWaited) this.#answer.invalidate();
       this.#scopes.delete(scope);
       scope.release();
     }
@@ -308,29 +338,29 @@ export class Run {
   /**
    * @param {Scope} scope
    * @param {unknown} result
-   * @param {number} failures
+   * @param {Partial<Entry>} fields
    */
-  async #save(scope, result, failures) {
+  async #save(scope, result, fields) {
     // An action that was interrupted may return a partial result.
     throwIfAborted(this.#signal);
     this.#checkPath(scope);
-    const value = result === undefined ? undefined : copyJson(result);
-    const entry = this.#journal.set(scope.key, { value, text: scope.text, failures: failures || undefined });
+    const value = result === undefined ? undefined : copyJson(wellFormedJson(result));
+    const entry = this.#journal.set(scope.key, { value, ...fields });
     this.#journal.deleteWithin(scope.key);
     await this.#journal.save();
     return entry;
   }
 
   /**
-   * Lets the steps run again whose failures have ended a scope.
+   * Lets the steps run again whose failures have ended a scope. Returns the keys of the failures that stay.
    * @param {Scope} scope
    * @param {unknown} error
    */
   #forgetCauses(scope, error) {
-    for (const key of scope.fail(error)) {
-      this.#checkPath(scope);
-      this.#journal.delete(key);
-    }
+    const { retried, kept } = scope.fail(error);
+    if (retried.length + kept.length > 0) this.#checkPath(scope);
+    for (const key of retried) this.#journal.delete(key);
+    return kept;
   }
 
   /** @param {() => boolean} isBehind */
@@ -352,11 +382,15 @@ export class Run {
     const question = wait.message ? this.#questions.open(scope, wait) : undefined;
     if (wait.message && !question) throw this.#refuse(new PermanentError(AMBIGUOUS));
     const key = question?.slot ?? scope.takeKey(["sleep"]);
+    scope.lastCall = question?.key ?? key;
+    for (const each of scope.lineage) each.hasWaited = true;
+    if (question) scope.handleFailures(key);
+    this.#turns.wake();
     const saved = this.#journal.get(key);
     if (saved) {
       if (key === this.#missedWait?.[0]) this.#missedWait = undefined;
       await this.#takeTurn(saved.order);
-      if (key === this.#answer.mutedUntil) this.#answer.mutedUntil = undefined;
+      if (key === this.#answer.mutedUntil) this.#answer.unmute(this.#root.output);
       if (!question || this.#questions.accept(question)) return structuredClone(saved.value);
     }
     for (const each of scope.lineage) each.release();
@@ -380,6 +414,9 @@ export class Run {
     if (this.#phase === "failing") return;
     if (isStuck()) throw new PermanentError(UNSTABLE);
     this.#phase = "waiting";
+    // The next run assumes that the answer has the output of all saved steps, also of a slow branch.
+    if (!this.#journal.waiting && this.#journal.hasUnreadOutput) this.#answer.invalidate();
+    const { partsDigest } = this.#root.output;
     await this.#answer.appends.flush();
     throwIfAborted(this.#signal);
     if (this.#phase !== "waiting") return;
@@ -389,6 +426,7 @@ export class Run {
       key,
       attempt: this.#attempt,
       misses: this.#misses,
+      partsDigest,
       ...this.#answer.state,
     });
     this.#end = { outcome: "waiting" };
@@ -408,6 +446,25 @@ export class Run {
       await abortable(Promise.all(this.#steps), this.#signal);
       await this.#takeTurn(Infinity);
     } while (this.#steps.size > 0);
+  }
+
+  /**
+   * Delays a replayed result until the calls that preceded it are made, so that it loses a race with a timer again.
+   * @param {Scope} scope
+   * @param {Entry} entry
+   */
+  async #takeStepTurn(scope, { order, after }) {
+    if (!after || scope.hasCalled(after.key)) return this.#takeTurn(order);
+    const timer = new Timer();
+    let isDue = false;
+    // A deploy may have removed that call.
+    timer.set(after.ms + CATCH_UP_MS, () => {
+      isDue = true;
+      this.#turns.wake();
+    });
+    const turn = this.#turns.take(order, () => isDue || this.#signal.aborted || scope.hasCalled(after.key));
+    await turn.finally(() => timer.clear());
+    throwIfAborted(this.#signal);
   }
 
   /** @param {number} order */
@@ -435,7 +492,8 @@ export class Run {
    */
   #refuse(error) {
     if (this.#signal.aborted) return error;
-    this.#isPermanent = !(error instanceof AccordError) || PERMANENT_STATUSES.includes(error.status);
+    this.#isPermanent =
+      !(error instanceof AccordError) || PERMANENT_STATUSES.includes(error.status) || isNotStreamed(error);
     this.#abort(error);
     return error;
   }
@@ -444,6 +502,7 @@ export class Run {
   #abort(reason) {
     this.#answer.appends.discard(reason);
     this.#controller.abort(reason);
+    this.#turns.wake();
   }
 
   /** Rejects when the run ends. */
@@ -474,16 +533,4 @@ export class Run {
     const store = current.getStore();
     return store?.run === this ? store.scope : this.#root;
   }
-}
-
-/** @param {HandlerResult} result */
-function parseResult(result) {
-  const fields = typeof result === "string" ? { message: result } : (result ?? {});
-  checkArgument(
-    typeof fields === "object" && Object.keys(fields).every((name) => RESULT_FIELDS.includes(name)),
-    `A handler returns a string, nothing, or an object with ${RESULT_FIELDS.join(", ")}.`,
-  );
-  const { message, data, state, usage } = fields;
-  if (message !== undefined) checkText(message);
-  return { message, data: parseData(data), state: state && parseTransaction(state), usage };
 }

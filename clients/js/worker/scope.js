@@ -1,23 +1,30 @@
 // The calls of a handler, or of one running step: their keys, and the failures that it has received.
 //
-// Invariant: a failure is saved only once its scope goes on to further work, and is deleted if it ends the scope after
-// all. A caught failure thus replays, and an uncaught one runs again.
+// Invariant: a failure is saved only once its scope goes on to further work. If that is another step or a question, the
+// failure is *handled*, and only a `RetryLater` deletes it: that work may have undone or replaced earlier steps.
 
 import { hasKnownClass, withCauses } from "./errors.js";
+import { RetryLater } from "./job.js";
 import { subkey } from "./journal.js";
+import { Output } from "./output.js";
 
 /** @import { Entry, Journal } from "./journal.js" */
 
 export class Scope {
-  /** The text that it and its steps have streamed. */
-  text = "";
+  /** Includes that of its steps. */
+  output = new Output();
+  /** The key of the newest step that it has run, or of its newest wait. */
+  lastCall = "";
+  /** Whether some of its output was not sent. An earlier run can have sent it only if the step has a wait. */
+  hasUnsentOutput = false;
+  hasWaited = false;
   /** Lets a wait begin although this step has not ended. */
   release = () => {};
   /** @type {Promise<void> | undefined} The last upload of its failures. */
   saving;
   /** @type {Set<string>} */
   #used = new Set();
-  /** @type {Map<string, {error: unknown, entry: Entry}>} By the key of the try. */
+  /** @type {Map<string, {stepKey: string, error: unknown, entry: Entry, isHandled?: boolean}>} By the key of the try. */
   #failures = new Map();
   /** @type {string[]} The calls that followed the failures whose class a replay has lost. */
   #expected = [];
@@ -62,6 +69,7 @@ export class Scope {
     while (this.#failures.has(subkey(key, "try", failures))) failures++;
     const tryKey = subkey(key, "try", failures);
     this.#used.add(tryKey);
+    this.handleFailures(key);
     return { key, tryKey, failures };
   }
 
@@ -73,8 +81,18 @@ export class Scope {
   addFailure({ key, tryKey }, error, entry) {
     // The next try has the same key, so it finds the inner steps that this one has saved.
     this.#used.delete(key);
-    this.#failures.set(tryKey, { error, entry });
+    this.#failures.set(tryKey, { stepKey: key, error, entry });
     if (entry.next && !hasKnownClass(entry.error)) this.#expected.push(entry.next);
+  }
+
+  /** @param {string} key Of a step or a question that begins. */
+  handleFailures(key) {
+    for (const failure of this.#failures.values()) failure.isHandled ||= failure.stepKey !== key;
+  }
+
+  /** @param {string} key */
+  hasCalled(key) {
+    return this.#used.has(key);
   }
 
   /**
@@ -90,14 +108,21 @@ export class Scope {
   }
 
   /**
-   * Ends the scope with an error. Returns the keys of the saved failures that caused it.
+   * Ends the scope with an error. Returns the keys of the saved failures behind it: those to run again, and the rest.
    * @param {unknown} thrown
    */
   fail(thrown) {
     this.#uncaught = withCauses(thrown);
-    return [...this.#failures].flatMap(([key, { error }]) =>
-      this.#uncaught.has(error) && this.#journal.get(key) ? key : [],
-    );
+    const isRetry = thrown instanceof RetryLater;
+    /** @type {{retried: string[], kept: string[]}} */
+    const { retried, kept } = { retried: [], kept: [] };
+    for (const [key, { error, entry, isHandled }] of this.#failures) {
+      if (isRetry && thrown.cause === undefined && !isHandled) this.#uncaught.add(error);
+      if (!this.#uncaught.has(error)) continue;
+      (isRetry ? retried : kept).push(...(entry.kept ?? []));
+      if (this.#journal.get(key)) (isRetry || !isHandled ? retried : kept).push(key);
+    }
+    return { retried, kept };
   }
 
   /** Whether it has yet to repeat a call that followed a failure. `instanceof` may have led to another path. */

@@ -1,11 +1,10 @@
 // Measures and cuts text in bytes of UTF-8, as a node does.
 
-const encoder = new TextEncoder();
+import { byteLength } from "../src/fields.js";
 
-/** @param {string} text */
-export function byteLength(text) {
-  return encoder.encode(text).length;
-}
+export { byteLength };
+
+const encoder = new TextEncoder();
 
 /**
  * Returns the whole characters that fit.
@@ -23,4 +22,15 @@ export function cutToBytes(text, bytesMax) {
  */
 export function wellFormed(text) {
   return text.replace(/\p{Surrogate}/gu, "\ufffd");
+}
+
+/**
+ * Copies a value as JSON, with well-formed strings.
+ * @template T
+ * @param {T} value
+ * @returns {T}
+ */
+export function wellFormedJson(value) {
+  const json = JSON.stringify(value, (_, each) => (typeof each === "string" ? wellFormed(each) : each));
+  return json === undefined ? value : JSON.parse(json);
 }

@@ -8,12 +8,23 @@ import { Run } from "../../worker/run.js";
 const ID = "00000000-0000-7000-8000-000000000000";
 const MESSAGE_BYTES_MAX = 16_384;
 const STEP_BYTES_MAX = 262_144;
-const LEVEL_12_FIELDS = ["steps", "key", "for_ms", "detail", "retry_after_ms", "truncated"];
+const LEVEL_12_FIELDS = [
+  "steps",
+  "key",
+  "for_ms",
+  "detail",
+  "retry_after_ms",
+  "truncated",
+  "part",
+  "restart",
+  "reason",
+];
 
 export class FakeJob {
   state = "retrying";
   attempt = 0;
   text = "";
+  parts = new Map();
   steps = {};
   /** The channel's messages, if the worker may read them. */
   messages;
@@ -26,6 +37,7 @@ export class FakeJob {
   #command = "go";
   #revision = 0;
   #lease = 0;
+  #index = 0;
 
   constructor({ level = 12, reply = "stream", ...fields } = {}) {
     this.level = level;
@@ -48,9 +60,10 @@ export class FakeJob {
 
   claim() {
     if (this.state === "retrying") this.attempt++;
-    if (this.state !== "waiting") this.text = "";
+    if (this.state !== "waiting") this.#restart();
     this.state = "running";
-    const { attempt, checkpoint, input, steps } = this;
+    this.#index = 0;
+    const { attempt, checkpoint, input, question, steps } = this;
     const command = { message: this.#command };
     const claim = {
       job: ID,
@@ -63,13 +76,13 @@ export class FakeJob {
       input,
     };
     const limits = { message_bytes_max: MESSAGE_BYTES_MAX, answer_bytes_max: this.bytesMax };
-    if (this.level >= 12) Object.assign(claim, limits, { steps, command_revision: this.#revision });
+    if (this.level >= 12) Object.assign(claim, limits, { steps, question, command_revision: this.#revision });
     return { ...structuredClone(claim), lease: String(++this.#lease) };
   }
 
   runOnce(handler, options) {
     const claim = this.claim();
-    this.run = new Run(this, claim, { secret: claim.lease, leaseMs: 3_600_000, ...options });
+    this.run = new Run(this, claim, { secret: claim.lease, leaseMs: 3_600_000, warn() {}, ...options });
     return this.run.execute(handler);
   }
 
@@ -98,6 +111,9 @@ export class FakeJob {
   #check(action, fields) {
     if (this.level < 12 && (action === "release" || LEVEL_12_FIELDS.some((name) => name in fields)))
       throw new AccordError("Not finalized.", 501);
+    if ((fields.part || fields.restart) && this.bytesMax === MESSAGE_BYTES_MAX)
+      throw new AccordError("Not streamed.", 409, "/problems/not-streaming");
+    if (action === "append") assert.equal(fields.index, this.#index);
     const { steps = {}, checkpoint = {}, text = "", message, data } = fields;
     const draft = action === "complete" && this.bytesMax === MESSAGE_BYTES_MAX ? this.text : "";
     const sizes = [
@@ -110,10 +126,23 @@ export class FakeJob {
     if (sizes.some(([each, max]) => Buffer.byteLength(each) > max)) throw new AccordError("Too large.", 413);
   }
 
+  #restart() {
+    this.text = "";
+    this.parts.clear();
+  }
+
+  #append({ text = "", part, restart }) {
+    if (restart) this.#restart();
+    this.#index++;
+    this.text += text;
+    if (part) this.parts.set(part.id, { ...part, at: this.parts.get(part.id)?.at ?? this.text.length });
+  }
+
   #apply(action, fields) {
     Object.assign(this.steps, fields.steps);
     this.checkpoint = fields.checkpoint ?? this.checkpoint;
-    if (action === "append") this.text += fields.text;
+    if (action === "append") this.#append(fields);
+    if (action === "wait") this.question = fields.message && { message: fields.message, data: fields.data };
     if (action === "complete") this.text = fields.message ?? this.text;
     if (action === "wait") this.input = fields.message && { message: this.reply(fields) };
     const fail = fields.retry ? "retrying" : "failed";
