@@ -9,17 +9,25 @@ type Question = {
     text: string;
     data?: Data | undefined;
     /**
-     * The user's reply. Absent while the job waits for it.
+     * The user's reply.
      */
     reply?: string | undefined;
+    /**
+     * It has no reply, and the job no longer waits for one.
+     */
+    closed?: boolean | undefined;
 };
-type AnswerMetadata = {
-    data?: Data;
-    interrupted?: boolean;
-    failed?: boolean;
-    truncated?: boolean;
+type Metadata = {
+    data?: Data | undefined;
+    interrupted?: boolean | undefined;
+    failed?: boolean | undefined;
+    truncated?: boolean | undefined;
+    /**
+     * For `sendMessage`: the `id` of the question that the message answers.
+     */
+    replyTo?: string | undefined;
 };
-type AccordUIMessage$1 = UIMessage<AnswerMetadata, {
+type AccordUIMessage$1 = UIMessage<Metadata, {
     question: Question;
 }>;
 
@@ -33,28 +41,35 @@ declare class AccordChatTransport {
      */
     constructor(accord: Accord, server: string, channel: string, { agent, history }?: TransportOptions);
     /**
+     * Tells `useChat` that a resumed stream repeats the whole message.
+     * @readonly
+     */
+    readonly resumeStreamIsReplay: true;
+    /** For the `generateId` option of `useChat`. A queued message then answers no question that appeared after it. */
+    generateId: () => string;
+    /**
      * Returns the conversation so far, for the `messages` option of `useChat`.
      * @returns {Promise<AccordUIMessage[]>}
      */
     loadMessages(): Promise<AccordUIMessage[]>;
     /**
-     * Adds the turns of the user's other tabs to the chat, and keeps its answers current.
+     * Keeps the chat equal to the stored conversation, which the user's other tabs can change.
      * @param {(update: (messages: AccordUIMessage[]) => AccordUIMessage[]) => void} setMessages That of `useChat`.
      * @returns {() => void} Ends the subscription.
      */
     subscribe(setMessages: (update: (messages: AccordUIMessage[]) => AccordUIMessage[]) => void): () => void;
     /**
-     * Posts the last message: as the reply to the question that `messages` shows, or else as a new command.
+     * Posts an approval response, a reply to a question that `messages` shows, or a new command.
      * @param {Parameters<ChatTransport<UIMessage>["sendMessages"]>[0]} request
      * @returns {Promise<ReadableStream<UIMessageChunk>>}
      */
     sendMessages({ messages, trigger, messageId, body, abortSignal }: Parameters<ChatTransport<UIMessage>["sendMessages"]>[0]): Promise<ReadableStream<UIMessageChunk>>;
     /**
-     * Replays the last answer from its beginning, unless the chat has all of it.
+     * Replays the last assistant message from its beginning, unless the chat has all of it.
      * @returns {Promise<ReadableStream<UIMessageChunk> | null>}
      */
     reconnectToStream(): Promise<ReadableStream<UIMessageChunk> | null>;
-    /** Cancels the last job, whether it runs or waits. A streamed answer keeps its text. */
+    /** Cancels this chat's last job, whether it runs or waits. A streamed answer keeps its text. */
     stop(): Promise<void>;
     /** Leaves the channel. A running job continues. */
     close(): void;

@@ -1,25 +1,24 @@
 // A transport for `useChat` of the AI SDK. The chat is a user's conversation with an agent in a channel.
 
+import { AccordError } from "./accord.js";
 import { checkAgent } from "./agents/path.js";
+import { Conversation, waitsFor } from "./ai/conversation.js";
 import { Follower } from "./ai/follower.js";
+import { openQuestionsOf, responseId } from "./ai/messages.js";
 import { Mirror } from "./ai/mirror.js";
-import {
-  answerId,
-  isFinished,
-  mayBeFailure,
-  messagesOf,
-  openQuestionOf,
-  shownQuestionOf,
-  turnsOf,
-} from "./ai/turns.js";
+import { Shown } from "./ai/shown.js";
+import { isFinished, isOpen, lastOf } from "./ai/turns.js";
+import { isEqual } from "./ai/writer.js";
 import { checkArgument } from "./src/error.js";
 import { abortable } from "./src/retry.js";
 
 /** @import { ChatTransport, UIMessage, UIMessageChunk } from "ai" */
-/** @import { Accord, Data } from "./accord.js" */
-/** @import { JobInfo, Turn } from "./ai/turns.js" */
+/** @import { Accord, Data, Message } from "./accord.js" */
+/** @import { FollowerHost, Target } from "./ai/follower.js" */
+/** @import { ChatPart } from "./ai/parts.js" */
+/** @import { Turn } from "./ai/turns.js" */
 
-/** @typedef {import("./ai/turns.js").AccordUIMessage} AccordUIMessage */
+/** @typedef {import("./ai/messages.js").AccordUIMessage} AccordUIMessage */
 
 /**
  * @typedef {object} TransportOptions
@@ -32,21 +31,21 @@ const NO_MESSAGE = "00000000-0000-0000-0000-000000000000";
 const QUESTION_CLOSED = "The reply had no effect, because the question was already answered or has expired.";
 
 export class AccordChatTransport {
-  #accord;
+  /**
+   * Tells `useChat` that a resumed stream repeats the whole message.
+   * @readonly
+   */
+  resumeStreamIsReplay = true;
   #agent;
   #channel;
-  #isClosed = false;
-  /** @type {Promise<unknown>} Resolves when all sends so far have ended. */
-  #sending = Promise.resolve();
-  /** @type {string | undefined} The job whose answer `loadMessages` has returned before it was complete. */
-  #incomplete;
-  /** @type {Follower | undefined} */
-  #follower;
+  #conversation;
+  #shown = new Shown();
   #mirror;
-  /** @type {WeakMap<object, JobInfo["state"] | undefined>} By answer, for those that may be failure notices. */
-  #states = new WeakMap();
-  /** @type {string | undefined} The newest message when no question was open. A question would be a newer one. */
-  #noQuestionAt;
+  #isClosed = false;
+  /** @type {Set<Promise<unknown>>} */
+  #sends = new Set();
+  /** @type {Set<Follower>} */
+  #followers = new Set();
 
   /**
    * Joins the channel until `close()`.
@@ -57,32 +56,31 @@ export class AccordChatTransport {
    */
   constructor(accord, server, channel, { agent, history = 100 } = {}) {
     if (agent !== undefined) checkAgent(agent);
-    this.#accord = accord;
     this.#agent = agent;
     this.#channel = accord.channel(server, channel, { history });
-    this.#mirror = new Mirror(this.#channel, async () => {
-      const turns = await this.#readTurns();
-      // The turns can have this chat's own post before its id is known.
-      await this.#sending;
-      return { stored: turns.flatMap(messagesOf), streamed: this.#follower?.messageId };
+    this.#conversation = new Conversation(accord, this.#channel, agent);
+    this.#mirror = new Mirror(this.#conversation, this.#shown, {
+      isSending: () => this.#sends.size > 0,
+      isStreamed: (id) => [...this.#followers].some(({ messageId }) => messageId === id),
     });
   }
+
+  /** For the `generateId` option of `useChat`. A queued message then answers no question that appeared after it. */
+  generateId = () => this.#shown.generateId();
 
   /**
    * Returns the conversation so far, for the `messages` option of `useChat`.
    * @returns {Promise<AccordUIMessage[]>}
    */
   async loadMessages() {
-    const turns = await this.#readTurns();
-    const last = turns.at(-1);
-    if (last && isOpen(last)) this.#incomplete = last.command.id;
-    const messages = turns.flatMap(messagesOf);
-    this.#mirror.markKnown(messages.map(({ id }) => id));
-    return messages;
+    await this.#conversation.refresh();
+    const entries = this.#shown.entriesOf(this.#conversation.turns());
+    for (const entry of entries) this.#shown.add(entry);
+    return entries.map(({ message }) => message);
   }
 
   /**
-   * Adds the turns of the user's other tabs to the chat, and keeps its answers current.
+   * Keeps the chat equal to the stored conversation, which the user's other tabs can change.
    * @param {(update: (messages: AccordUIMessage[]) => AccordUIMessage[]) => void} setMessages That of `useChat`.
    * @returns {() => void} Ends the subscription.
    */
@@ -91,51 +89,54 @@ export class AccordChatTransport {
   }
 
   /**
-   * Posts the last message: as the reply to the question that `messages` shows, or else as a new command.
+   * Posts an approval response, a reply to a question that `messages` shows, or a new command.
    * @param {Parameters<ChatTransport<UIMessage>["sendMessages"]>[0]} request
    * @returns {Promise<ReadableStream<UIMessageChunk>>}
    */
   async sendMessages({ messages, trigger, messageId, body, abortSignal = new AbortController().signal }) {
-    const last = messages.at(-1);
-    checkArgument(last?.role === "user", "The last message must be the user's.");
-    const texts = last.parts.map((part) => {
-      checkArgument(part.type === "text", `A message can have only text, and no "${part.type}" part.`);
-      return part.text;
-    });
-    const isResent = trigger === "regenerate-message" || Boolean(messageId);
-    const sending = this.#send(texts.join("\n\n"), body, isResent ? undefined : shownQuestionOf(messages));
-    this.#sending = Promise.allSettled([this.#sending, sending]).then(() => {});
-    const { job, errorText } = await abortable(sending, abortSignal);
-    return this.#follow(job, errorText);
+    const isRegenerated = trigger === "regenerate-message";
+    const continued = messages.find(({ id, role }) => id === messageId && role === "assistant");
+    const posting = continued
+      ? this.#sendApproval(continued, body)
+      : this.#sendText(messages, body, isRegenerated || Boolean(messageId));
+    const sending = posting
+      .then((target) => (abortSignal.aborted ? new ReadableStream() : this.#follow(target, messages)))
+      .finally(() => {
+        this.#sends.delete(sending);
+        this.#mirror.refresh();
+      });
+    this.#sends.add(sending);
+    return abortable(sending, abortSignal);
   }
 
   /**
-   * Replays the last answer from its beginning, unless the chat has all of it.
+   * Replays the last assistant message from its beginning, unless the chat has all of it.
    * @returns {Promise<ReadableStream<UIMessageChunk> | null>}
    */
   async reconnectToStream() {
     await this.#channel.whenCaughtUp();
-    const last = this.#turns.at(-1);
-    if (!last) return null;
-    const { id } = last.command;
-    const isBehind = last.answer && id === this.#incomplete;
-    return isBehind || (await this.#unfinishedJob(last)) ? this.#follow(id) : null;
+    const turn = lastOf(this.#conversation.turns());
+    if (!turn) return null;
+    const job = isOpen(turn) && (await this.#conversation.readJob(turn.command.id));
+    const shown = [...this.#shown.entries.values()].filter(
+      (each) => each.turn.command.id === turn.command.id,
+    );
+    // A replay would undo an approval response that the user gives meanwhile.
+    const questions = shown.flatMap(({ message, isInDoubt }) => (isInDoubt ? [] : openQuestionsOf(message)));
+    if (job && questions.some(({ id }) => waitsFor(job, id))) return null;
+    const isBehind = shown.length > 0 && shown.every((each) => each.isInDoubt || isOpen(each.turn));
+    return (job && !isFinished(job)) || (isBehind && (job || turn.answer)) ? this.#follow({ turn }) : null;
   }
 
-  /** Cancels the last job, whether it runs or waits. A streamed answer keeps its text. */
+  /** Cancels this chat's last job, whether it runs or waits. A streamed answer keeps its text. */
   async stop() {
-    await this.#sending;
+    await Promise.allSettled(this.#sends);
     await this.#channel.whenCaughtUp();
-    const last = this.#turns.at(-1);
-    if (!last || !isOpen(last)) return;
-    const username = encodeURIComponent(this.#accord.state.username ?? "");
-    await this.#channel
-      .request(`/jobs/${last.command.id}?username=${username}`, { method: "DELETE" })
-      .catch((error) => {
-        // The job has ended meanwhile, or the message has started none.
-        if (error.status !== 409 && error.status !== 404) throw error;
-      });
-    this.#follower?.check();
+    const turn = lastOf([...this.#followers, ...this.#shown.entries.values()].map((each) => each.turn));
+    if (!turn || !isOpen(turn)) return;
+    await this.#conversation.cancel(turn.command.id);
+    for (const follower of this.#followers) follower.check();
+    this.#mirror.refresh();
   }
 
   /** Leaves the channel. A running job continues. */
@@ -145,117 +146,158 @@ export class AccordChatTransport {
     this.#mirror.close();
   }
 
-  get #turns() {
-    const { username } = this.#accord.state;
-    return turnsOf(this.#channel.state.messages, { username, agent: this.#agent });
-  }
-
-  /** Returns the turns, with the details that only their jobs have. */
-  async #readTurns() {
-    await this.#channel.whenCaughtUp();
-    const turns = this.#turns;
-    const last = turns.at(-1);
-    const newest = this.#channel.state.messages.at(-1)?.id;
-    if (last && isOpen(last) && newest !== this.#noQuestionAt) {
-      const open = openQuestionOf(await this.#readJob(last.command.id), last.questions);
-      if (open) last.questions.push({ question: await this.#channel.get(open.seq) });
-      else this.#noQuestionAt = newest;
-    }
-    for (const turn of turns) {
-      const { answer, command } = turn;
-      if (!answer || !mayBeFailure(answer)) continue;
-      if (!this.#states.has(answer)) this.#states.set(answer, (await this.#readJob(command.id))?.state);
-      turn.state = this.#states.get(answer);
-    }
-    return turns;
+  /**
+   * @param {UIMessage[]} messages
+   * @param {Data | undefined} data
+   * @param {boolean} isResent Whether the last message was edited, or its answer is regenerated.
+   * @returns {Promise<Target>}
+   */
+  async #sendText(messages, data, isResent) {
+    const last = /** @type {AccordUIMessage | undefined} */ (messages.at(-1));
+    checkArgument(last?.role === "user", "The last message must be the user's.");
+    const texts = last.parts.map((part) => {
+      checkArgument(part.type === "text", `A message can have only text, and no "${part.type}" part.`);
+      return part.text;
+    });
+    const text = texts.join("\n\n");
+    // A further chunk would put a dropped answer back.
+    for (const follower of isResent ? this.#followers : [])
+      if (!messages.some(({ id }) => id === follower.messageId)) follower.end();
+    await this.#conversation.refresh();
+    if (isResent) return this.#sendCommand(last, text, data, this.#firstReplacedSeq(messages));
+    const named = last.metadata?.replyTo;
+    const shown = openQuestionsOf(messages.filter(({ role }) => role === "assistant").at(-1)).at(-1)?.id;
+    const question = named ?? (shown && !this.#shown.predates(last, shown) ? shown : undefined);
+    if (!question) return this.#sendCommand(last, text, data);
+    const { post, hasEnded, ...target } = await this.#reply(question, text, data);
+    if (hasEnded && !named) return this.#sendCommand(last, text, data);
+    // A reply that is a command starts a job of its own.
+    if (post && text.startsWith("/") && (await this.#conversation.readJob(post.id)))
+      return this.#started(last, post);
+    if (!post || target.errorText) return target;
+    this.#shown.addSent(last, post, target.turn);
+    return { ...target, messageId: responseId(post.id) };
   }
 
   /**
+   * @param {UIMessage} message
+   * @param {Data | undefined} data
+   * @returns {Promise<Target>}
+   */
+  async #sendApproval(message, data) {
+    const question = openQuestionsOf(message).at(-1);
+    const approval = /** @type {ChatPart[]} */ (message.parts).find(
+      (part) => part.state === "approval-responded" && part.approval.id === question?.id,
+    )?.approval;
+    checkArgument(
+      question && approval,
+      "The last message must be the user's, or have a new approval response.",
+    );
+    const { approved, reason } = approval;
+    const decision = { ...data, toolCallId: question.data.data.toolCallId, approved, reason };
+    await this.#conversation.refresh();
+    return { ...(await this.#reply(question.id, approved ? "yes" : "no", decision)), messageId: message.id };
+  }
+
+  /**
+   * @param {UIMessage} message
    * @param {string} text
    * @param {Data | undefined} data
-   * @param {{job: string, id: string} | undefined} question The one that the chat shows.
-   * @returns {Promise<{job: string, errorText?: string}>} The job that continues.
+   * @param {number} [supersedes]
    */
-  async #send(text, data, question) {
-    await this.#channel.whenCaughtUp();
-    const job = question && (await this.#readJob(question.job));
-    if (!question || !job || isFinished(job)) {
-      const command = this.#agent ? `/${this.#agent} ${text}` : text;
-      const replyTo = command.startsWith("/") ? undefined : NO_MESSAGE;
-      return { job: await this.#post(command, { data, replyTo }) };
-    }
-    const refused = { job: job.id, errorText: QUESTION_CLOSED };
-    if (openQuestionOf(job, [])?.id !== question.id) return refused;
-    const id = await this.#post(text, { data, replyTo: question.id });
-    // A reply that is a command starts a job of its own.
-    if (text.startsWith("/") && (await this.#readJob(id))) return { job: id };
-    // Another tab may have replied since the job was read.
-    const first = this.#turns
-      .flatMap((turn) => turn.questions)
-      .find((each) => each.question.id === question.id);
-    return first && first.reply?.id !== id ? refused : { job: job.id };
+  async #sendCommand(message, text, data, supersedes) {
+    const command = this.#agent ? `/${this.#agent} ${text}` : text;
+    const options = { data, replyTo: command.startsWith("/") ? undefined : NO_MESSAGE };
+    const post = await (supersedes
+      ? this.#conversation.replace(command, options, supersedes)
+      : this.#conversation.post(command, options));
+    return this.#started(message, post);
   }
 
   /**
-   * Resolves with the message's id once the channel's state has it. An acknowledgement can overtake earlier frames.
+   * @param {UIMessage} message
+   * @param {Message} command Its stored form.
+   * @returns {Target}
+   */
+  #started(message, command) {
+    const turn = { command, text: command.message, questions: [] };
+    this.#shown.addSent(message, command, turn);
+    return { turn, messageId: responseId(command.id) };
+  }
+
+  /**
+   * Posts a reply, if the job still waits for it.
+   * @param {string} id The question's.
    * @param {string} text
-   * @param {import("./accord.js").SendOptions} options
+   * @param {Data | undefined} data
+   * @returns {Promise<Target & {post?: Message, hasEnded?: boolean}>}
    */
-  async #post(text, options) {
-    const channel = this.#channel;
-    const { id, seq } = await channel.send(text, options);
-    this.#mirror.markKnown([id, answerId(id)]);
-    while (channel.state.status !== "closed" && (channel.state.messages.at(-1)?.seq ?? 0) < seq) {
-      await new Promise((resolve) => {
-        const remove = channel.on("state", () => resolve(remove()));
-      });
-    }
-    return id;
+  async #reply(id, text, data) {
+    const askedIn = (/** @type {Turn} */ turn) => turn.questions.find(({ question }) => question.id === id);
+    const turn = this.#entries.map((entry) => entry.turn).find(askedIn);
+    if (!turn) throw new AccordError(QUESTION_CLOSED, 404, "/problems/unknown-message");
+    const job = await this.#conversation.readJob(turn.command.id);
+    if (!waitsFor(job, id)) return { turn, errorText: QUESTION_CLOSED, hasEnded: !job || isFinished(job) };
+    const post = await this.#conversation.post(text, { data, replyTo: id });
+    // Another tab may have replied since the job was read.
+    const asked = this.#conversation.turns().map(askedIn).find(Boolean);
+    return { turn, post, errorText: asked && asked.reply?.id !== post.id ? QUESTION_CLOSED : undefined };
+  }
+
+  /** The loaded messages, and then those that the chat was given, which may be older. */
+  get #entries() {
+    return [...this.#shown.entriesOf(this.#conversation.turns()), ...this.#shown.entries.values()];
   }
 
   /**
-   * @param {string} id
-   * @param {string} [errorText]
+   * Returns the `seq` of the last message. If that was never stored, returns that of the first one dropped after it.
+   * @param {UIMessage[]} messages
+   */
+  #firstReplacedSeq(messages) {
+    const seqs = new Map(this.#entries.map(({ message, seq }) => [message.id, seq]));
+    const kept = messages.map(({ id }) => seqs.get(id) ?? 0);
+    const newest = Math.max(...kept);
+    const dropped = [...this.#shown.entries.values()].map(({ seq }) => seq).filter((seq) => seq > newest);
+    return kept.at(-1) || dropped.sort((one, other) => one - other)[0];
+  }
+
+  /**
+   * @param {Target} target
+   * @param {UIMessage[]} messages The chat's.
    * @returns {ReadableStream<UIMessageChunk>}
    */
-  #follow(id, errorText) {
-    const host = {
-      errorText,
-      channel: this.#channel,
-      answered: () => this.#turns.find(({ command }) => command.id === id)?.questions ?? [],
-      readJob: () => this.#readJob(id),
-    };
+  #follow(target, messages = []) {
     /** @type {Follower} */
     let follower;
-    this.#incomplete = id;
-    this.#mirror.markKnown([answerId(id)]);
+    /** @type {FollowerHost} */
+    const host = {
+      onWrite: (turn, { post, response }) => this.#shown.add({ message: response, seq: post.seq, turn }),
+      onEarlier: (exchanges) => {
+        // A stream writes only one message. Without `subscribe`, the others can only be changed in place.
+        for (const { response } of this.#mirror.isActive ? [] : exchanges) {
+          const message = messages.find(({ id }) => id === response.id);
+          if (message && !isEqual(message.parts, response.parts))
+            Reflect.set(message, "parts", response.parts);
+        }
+      },
+      // The delay lets the chat apply the last chunks first.
+      onClose: () =>
+        setTimeout(() => {
+          this.#followers.delete(follower);
+          this.#mirror.refresh();
+        }),
+    };
     return new ReadableStream({
       start: (output) => {
-        follower = this.#follower = new Follower(id, host, output);
+        follower = new Follower(this.#conversation, target, host, output);
+        this.#followers.add(follower);
       },
       // `useChat` also cancels when its component unmounts, so this must not end the job.
-      cancel: () => follower.close(),
+      cancel: () => {
+        const entry = this.#shown.entries.get(follower.messageId ?? "");
+        if (entry) entry.isInDoubt = true;
+        follower.close();
+      },
     });
   }
-
-  /** @param {Turn} turn */
-  async #unfinishedJob(turn) {
-    const job = isOpen(turn) ? await this.#readJob(turn.command.id) : undefined;
-    return job && !isFinished(job) ? job : undefined;
-  }
-
-  /**
-   * @param {string} id
-   * @returns {Promise<JobInfo | undefined>}
-   */
-  #readJob(id) {
-    return this.#channel.request(`/jobs/${id}`).catch((error) => {
-      if (error.status !== 404) throw error;
-    });
-  }
-}
-
-/** @param {Turn} turn */
-function isOpen({ answer }) {
-  return !answer || Boolean(answer.streaming);
 }

@@ -1,53 +1,71 @@
-// Follows one job, and writes its answer as a UI message stream.
-//
-// Invariant: the chunks so far add up to the answer's current text. If that text is replaced, as by a new attempt,
-// `reset-step` clears the message and the chunks begin again.
+// Follows one job, and streams one assistant message of it until the job ends or asks a question.
 
 import { AccordError } from "../accord.js";
 import { isTransient, Timer } from "../src/retry.js";
-import { answerId, isFinished, mayBeFailure, metadataOf, openQuestionOf, questionPart } from "./turns.js";
+import { exchangesOf } from "./messages.js";
+import { isOpen, mayBeFailure } from "./turns.js";
+import { Writer } from "./writer.js";
 
 /** @import { UIMessageChunk } from "ai" */
-/** @import { Channel, Message } from "../accord.js" */
-/** @import { JobInfo, Turn } from "./turns.js" */
+/** @import { Message } from "../accord.js" */
+/** @import { Conversation } from "./conversation.js" */
+/** @import { Exchange } from "./messages.js" */
+/** @import { Turn } from "./turns.js" */
+
+/**
+ * @typedef {object} Target
+ * @property {Turn} turn As last seen.
+ * @property {string} [messageId] Default: the turn's last assistant message.
+ * @property {string} [errorText] Ends the stream with this error, once it has written the message as it is now.
+ */
 
 /**
  * @typedef {object} FollowerHost
- * @property {Channel} channel
- * @property {() => Turn["questions"]} answered The job's questions that have a reply.
- * @property {() => Promise<JobInfo | undefined>} readJob
- * @property {string} [errorText] Ends the stream with this error, once it has written the answer as it is now.
+ * @property {(turn: Turn, written: Exchange) => void} onWrite
+ * @property {(earlier: Exchange[]) => void} onEarlier Gets the exchanges before the one that the stream writes.
+ * @property {() => void} onClose
  */
 
 /** No frame reports that a job without an answer was cancelled, so the job is polled. The interval doubles. */
 const POLL_MS_MIN = 1_000;
 const POLL_MS_MAX = 30_000;
-const TEXT_ID = "text";
 
 export class Follower {
-  #id;
+  #conversation;
   #host;
   #output;
+  #job;
+  #errorText;
+  #writer = new Writer();
   #timer = new Timer();
   #listeners;
   #isClosed = false;
-  /** @type {string | undefined} The text that the chunks add up to. Undefined before the first one. */
-  #text;
-  /** @type {Set<string>} The ids of the questions that were written. */
-  #questions = new Set();
+  /** @type {Map<number, Message>} The turn's messages by `seq`, because a busy channel drops them from its state. */
+  #kept = new Map();
+  /** @type {number | undefined} The newest `seq` that the job has named. The frames can be behind it. */
+  #jobSeq;
+  /** @type {Message | undefined} The answer as it was before the job was last read. */
+  #checkedAnswer;
 
   /**
-   * @param {string} id The job's.
+   * @param {Conversation} conversation
+   * @param {Target} target
    * @param {FollowerHost} host
    * @param {ReadableStreamDefaultController<UIMessageChunk>} output
    */
-  constructor(id, host, output) {
-    this.#id = id;
+  constructor(conversation, { turn, messageId, errorText }, host, output) {
+    this.#conversation = conversation;
     this.#host = host;
     this.#output = output;
+    this.#job = turn.command.id;
+    this.#errorText = errorText;
+    this.turn = turn;
+    this.messageId = messageId;
+    this.#keep(turn);
+    const { channel } = conversation;
     this.#listeners = [
-      host.channel.on("state", () => this.#update()),
-      host.channel.on("message", ({ agent, reply_to }) => agent && !reply_to && this.check()),
+      channel.on("state", () => this.#update()),
+      channel.on("message", ({ agent, reply_to, job }) => agent && !reply_to && !job && this.check()),
     ];
     this.#update();
     this.check();
@@ -57,91 +75,80 @@ export class Follower {
   async check(pollMs = POLL_MS_MIN) {
     if (this.#isClosed) return;
     try {
-      const job = await this.#host.readJob();
-      const { channel, answered } = this.#host;
-      const open = openQuestionOf(job, answered());
-      if (!job && this.#answer) return this.#finish(this.#answer);
-      if (!job) throw new AccordError("No agent has received this message.", 404, "/problems/unknown-job");
-      if (open || isFinished(job) || this.#host.errorText) {
-        // The frames can be behind the job.
-        const read = (/** @type {number | undefined} */ seq) => (seq ? channel.get(seq) : undefined);
-        const [answer, question] = await Promise.all([read(job.reply_seq), read(open?.seq)]);
-        return this.#finish(answer, question, job.state);
-      }
+      const answer = this.#current?.answer;
+      const job = await this.#conversation.readJob(this.#job);
+      if (!job && !this.#current?.answer)
+        throw new AccordError("No agent has received this message.", 404, "/problems/unknown-job");
+      const seqs = [job?.reply_seq ?? 0, job?.question?.seq ?? 0];
+      const { channel, loadedSeq } = this.#conversation;
+      for (const seq of seqs) if (seq && seq < loadedSeq) this.#kept.set(seq, await channel.get(seq));
+      this.#jobSeq = Math.max(...seqs);
+      this.#checkedAnswer = answer;
+      this.#update();
     } catch (error) {
       if (!(error instanceof AccordError && isTransient(error))) return this.#fail(error);
     }
     if (!this.#isClosed) this.#timer.set(pollMs, () => this.check(Math.min(2 * pollMs, POLL_MS_MAX)));
   }
 
+  /** Ends the stream without a further chunk. */
+  end() {
+    if (this.#isClosed) return;
+    this.close();
+    this.#output.close();
+  }
+
   close() {
     this.#isClosed = true;
     this.#timer.clear();
     for (const remove of this.#listeners) remove();
+    this.#host.onClose();
   }
 
-  /** The id of the message that this stream still writes. */
-  get messageId() {
-    return this.#isClosed ? undefined : answerId(this.#id);
+  get #current() {
+    const older = [...this.#kept.values()].filter(({ seq }) => seq < this.#conversation.loadedSeq);
+    older.sort((one, other) => one.seq - other.seq);
+    return this.#conversation.turns(older).find(({ command }) => command.id === this.#job);
   }
 
-  get #answer() {
-    return this.#host.channel.state.messages.find(({ agent, reply_to }) => agent && reply_to === this.#id);
+  /** @param {Turn} turn */
+  #keep({ command, answer, questions }) {
+    for (const message of [command, answer, ...questions.flatMap(({ question, reply }) => [question, reply])])
+      if (message) this.#kept.set(message.seq, message);
   }
 
   #update() {
-    const { status, error, answers } = this.#host.channel.state;
+    if (this.#isClosed) return;
+    const { status, error, isCaughtUp } = this.#conversation.channel.state;
     if (status === "closed")
       return this.#fail(error ?? new AccordError("The transport was closed.", 0, "/problems/closed"));
-    const answer = this.#answer;
-    if (mayBeFailure(answer)) return void this.check();
-    if (answer && !answer.streaming) return this.#finish(answer);
-    // The deltas of an agent with `reply = "message"` are absent for a moment after a reconnect.
-    const text = answer?.message ?? answers.find(({ job }) => job === this.#id)?.text ?? this.#text;
-    const questions = this.#host.answered();
-    if (text || this.#text || questions.length > 0) this.#write(text ?? "", questions);
+    const isBehind = this.#conversation.newestSeq < (this.#jobSeq ?? (this.#errorText ? Infinity : 0));
+    if (!isCaughtUp || isBehind) return;
+    const turn = this.#current;
+    const exchanges = turn ? exchangesOf(turn) : [];
+    this.messageId ??= exchanges.at(-1)?.response.id;
+    const index = exchanges.findIndex(({ response }) => response.id === this.messageId);
+    // The user's message was deleted or superseded.
+    if (!turn || index < 0) return this.#finish();
+    this.turn = turn;
+    this.#keep(turn);
+    if (mayBeFailure(turn.answer) && turn.answer?.message !== this.#checkedAnswer?.message)
+      return void this.check();
+    const { response, isEmpty } = exchanges[index];
+    const isOver =
+      !isOpen(turn) || turn.questions.at(-1)?.isOpen || index < exchanges.length - 1 || this.#errorText;
+    this.#host.onEarlier(exchanges.slice(0, index));
+    if (this.#writer.hasStarted || response.parts.length > 0 || (isOver && !isEmpty)) {
+      for (const chunk of this.#writer.write(response)) this.#output.enqueue(chunk);
+      if (isOver) this.#output.enqueue({ type: "finish", messageMetadata: response.metadata });
+      this.#host.onWrite(turn, exchanges[index]);
+    }
+    if (isOver) this.#finish();
   }
 
-  /**
-   * @param {string} text
-   * @param {Turn["questions"]} questions
-   */
-  #write(text, questions) {
-    const output = this.#output;
-    if (this.#text === undefined || !text.startsWith(this.#text)) {
-      output.enqueue(
-        this.#text === undefined ? { type: "start", messageId: answerId(this.#id) } : { type: "reset-step" },
-      );
-      output.enqueue({ type: "text-start", id: TEXT_ID });
-      this.#text = "";
-      this.#questions.clear();
-    }
-    const delta = text.slice(this.#text.length);
-    if (delta) output.enqueue({ type: "text-delta", id: TEXT_ID, delta });
-    this.#text = text;
-    for (const asked of questions) {
-      if (!this.#questions.has(asked.question.id)) output.enqueue(questionPart(asked));
-      this.#questions.add(asked.question.id);
-    }
-  }
-
-  /**
-   * @param {Message | undefined} answer
-   * @param {Message} [question] The one for which the job waits.
-   * @param {JobInfo["state"]} [state]
-   */
-  #finish(answer, question, state) {
-    if (this.#isClosed) return;
-    this.close();
-    const questions = [...this.#host.answered(), ...(question ? [{ question }] : [])];
-    const { errorText } = this.#host;
-    if (answer || errorText || this.#text !== undefined || questions.length > 0) {
-      this.#write(answer?.message ?? this.#text ?? "", questions);
-      this.#output.enqueue({ type: "text-end", id: TEXT_ID });
-      this.#output.enqueue({ type: "finish", messageMetadata: metadataOf(answer, state) });
-    }
-    if (errorText) this.#output.enqueue({ type: "error", errorText });
-    this.#output.close();
+  #finish() {
+    if (this.#errorText) this.#output.enqueue({ type: "error", errorText: this.#errorText });
+    this.end();
   }
 
   /** @param {unknown} error */

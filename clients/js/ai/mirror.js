@@ -1,58 +1,88 @@
 // Brings a chat up to date with changes that none of its own streams carries, such as another tab's turns.
 //
-// Invariant: a message is added at most once, so one that the chat has dropped, as by `regenerate`, stays out.
+// Invariant: it passes on only changes of the stored conversation. The chat's own changes therefore stay, such as a
+// message that it has dropped, or an approval response that it has not sent yet.
 
 import { AccordError } from "../accord.js";
 import { isTransient, Timer } from "../src/retry.js";
+import { isEqual } from "./writer.js";
 
-/** @import { Channel } from "../accord.js" */
-/** @import { AccordUIMessage } from "./turns.js" */
+/** @import { Conversation } from "./conversation.js" */
+/** @import { AccordUIMessage } from "./messages.js" */
+/** @import { Shown } from "./shown.js" */
 
 /** @typedef {(update: (messages: AccordUIMessage[]) => AccordUIMessage[]) => void} SetMessages */
 
 /**
- * @typedef {object} Conversation
- * @property {AccordUIMessage[]} stored
- * @property {string} [streamed] The id of the message that a stream of the chat is writing.
+ * @typedef {object} MirrorHost It calls `refresh` after a send or a stream.
+ * @property {() => boolean} isSending The channel can have the chat's own post before its id is known.
+ * @property {(id: string) => boolean} isStreamed Whether a stream of the chat is writing this message.
  */
 
 const RETRY_MS = 1_000;
 
 export class Mirror {
-  #channel;
-  #read;
+  #conversation;
+  #shown;
+  #host;
   #timer = new Timer();
   #isReading = false;
+  #isStale = false;
+  /** A component that mounts again may begin with any earlier messages. */
+  #hasNewListener = false;
+  /** @type {Set<string>} */
+  #removed = new Set();
   /** @type {Set<SetMessages>} */
   #listeners = new Set();
-  /** @type {Set<string>} The ids of the messages that the chat has or had. */
-  #known = new Set();
-  /** @type {unknown} The channel's messages when the last read began. */
-  #source;
 
   /**
-   * @param {Channel} channel
-   * @param {() => Promise<Conversation>} read
+   * @param {Conversation} conversation
+   * @param {Shown} shown
+   * @param {MirrorHost} host
    */
-  constructor(channel, read) {
-    this.#channel = channel;
-    this.#read = read;
+  constructor(conversation, shown, host) {
+    this.#conversation = conversation;
+    this.#shown = shown;
+    this.#host = host;
   }
 
-  /** @param {string[]} ids Of messages that reach the chat in another way. */
-  markKnown(ids) {
-    for (const id of ids) this.#known.add(id);
+  get isActive() {
+    return this.#listeners.size > 0;
   }
 
   /** @param {SetMessages} listener */
   subscribe(listener) {
-    const remove = this.#channel.on("state", () => this.#update());
+    const { channel } = this.#conversation;
+    let old = channel.state;
+    const remove = channel.on("state", (state) => {
+      if (state.messages !== old.messages || state.answers !== old.answers) this.refresh();
+      old = state;
+    });
     this.#listeners.add(listener);
-    this.#refresh();
+    this.#hasNewListener = true;
+    this.refresh();
     return () => {
       remove();
       this.#listeners.delete(listener);
     };
+  }
+
+  async refresh() {
+    this.#isStale = true;
+    while (!this.#isReading && this.isActive && this.#isStale) {
+      this.#isStale = false;
+      this.#isReading = true;
+      try {
+        await this.#conversation.refresh();
+        if (this.isActive && !this.#host.isSending()) this.#publish();
+      } catch (error) {
+        if (!(error instanceof AccordError)) throw error;
+        // The chat's next send reports a permanent error.
+        if (isTransient(error)) this.#timer.set(RETRY_MS, () => this.refresh());
+      } finally {
+        this.#isReading = false;
+      }
+    }
   }
 
   close() {
@@ -60,65 +90,55 @@ export class Mirror {
     this.#timer.clear();
   }
 
-  #refresh() {
-    this.#source = undefined;
-    this.#update();
-  }
-
-  async #update() {
-    while (!this.#isReading && this.#listeners.size > 0 && this.#source !== this.#channel.state.messages) {
-      this.#source = this.#channel.state.messages;
-      this.#isReading = true;
-      const conversation = await this.#read().catch((error) => {
-        if (!(error instanceof AccordError)) throw error;
-        // The chat's next send reports a permanent error.
-        if (isTransient(error)) this.#timer.set(RETRY_MS, () => this.#refresh());
-      });
-      this.#isReading = false;
-      if (!conversation || this.#listeners.size === 0) continue;
-      const added = conversation.stored.map(({ id }) => id).filter((id) => !this.#known.has(id));
-      this.markKnown(added);
-      for (const listener of this.#listeners) listener((shown) => merge(shown, conversation, added));
+  #publish() {
+    const { entries } = this.#shown;
+    const { loadedSeq, isSuperseded } = this.#conversation;
+    const stored = this.#shown.entriesOf(this.#conversation.turns());
+    const ranks = new Map(stored.map(({ message }, rank) => [message.id, rank]));
+    /** @type {Map<string, AccordUIMessage[]>} The replacement of each changed message, or none. */
+    const changes = new Map(this.#hasNewListener ? [...this.#removed].map((id) => [id, []]) : []);
+    /** @type {AccordUIMessage[]} */
+    const added = [];
+    for (const [id, { seq, turn }] of entries) {
+      const isGone = !ranks.has(id) && (turn.command.seq >= loadedSeq || isSuperseded(seq));
+      if (!isGone || this.#host.isStreamed(id)) continue;
+      changes.set(id, []);
+      entries.delete(id);
+      this.#removed.add(id);
     }
+    for (const entry of stored) {
+      const { message } = entry;
+      if (this.#host.isStreamed(message.id)) continue;
+      const old = this.#hasNewListener ? undefined : entries.get(message.id);
+      this.#removed.delete(message.id);
+      if (!old || old.isInDoubt) added.push(message);
+      if (old?.isInDoubt || !isEqual(old?.message, message)) changes.set(message.id, [message]);
+      this.#shown.add(entry);
+    }
+    this.#hasNewListener = false;
+    if (changes.size === 0) return;
+    for (const listener of this.#listeners)
+      listener((messages) =>
+        insert(
+          messages.flatMap((each) => changes.get(each.id) ?? each),
+          added,
+          ranks,
+        ),
+      );
   }
 }
 
 /**
- * @param {AccordUIMessage[]} shown
- * @param {Conversation} conversation
- * @param {string[]} added The ids of the stored messages that are new.
+ * Adds messages, and sorts the stored ones. The others keep their places.
+ * @param {AccordUIMessage[]} messages
+ * @param {AccordUIMessage[]} added
+ * @param {Map<string, number>} ranks
  */
-function merge(shown, { stored, streamed }, added) {
-  const merged = [...shown];
-  const indexes = new Map(shown.map(({ id }, index) => [id, index]));
-  for (const message of stored) {
-    // An edit in the chat keeps the id of a user's message, but is stored as another message.
-    const index = message.role === "assistant" ? indexes.get(message.id) : undefined;
-    if (index !== undefined && message.id !== streamed) merged[index] = updated(shown[index], message);
-  }
-  let next = shown.length;
-  for (const message of [...stored].reverse()) {
-    const index = indexes.get(message.id);
-    if (index !== undefined) next = Math.min(next, index);
-    else if (added.includes(message.id)) merged.splice(next, 0, message);
-  }
-  return merged;
-}
-
-/**
- * @param {AccordUIMessage} shown
- * @param {AccordUIMessage} stored
- */
-function updated(shown, stored) {
-  const [first, ...questions] = stored.parts;
-  // With `reply = "message"`, the channel has no text until the job ends.
-  const isDraft = first.type === "text" && first.state === "done" && !first.text && !stored.metadata?.data;
-  const message = isDraft
-    ? {
-        ...shown,
-        metadata: { ...shown.metadata, ...stored.metadata },
-        parts: [...shown.parts.slice(0, 1), ...questions],
-      }
-    : stored;
-  return JSON.stringify(message) === JSON.stringify(shown) ? shown : message;
+function insert(messages, added, ranks) {
+  const ids = new Set(messages.map(({ id }) => id));
+  const all = [...messages, ...added.filter(({ id }) => !ids.has(id))];
+  const sorted = all.filter(({ id }) => ranks.has(id));
+  sorted.sort((one, other) => Number(ranks.get(one.id)) - Number(ranks.get(other.id)));
+  let next = 0;
+  return all.map((message) => (ranks.has(message.id) ? sorted[next++] : message));
 }

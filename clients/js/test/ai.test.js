@@ -1,19 +1,23 @@
-// The AI SDK's own chat on the transport, with a real node and a worker. examples/agent adds reloads and failures.
+// The AI SDK's own chat on the transport, with a real node and a worker. use-chat.test.js adds a browser and failures.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it } from "node:test";
 import { Chat } from "@ai-sdk/react";
-import { build } from "esbuild";
+import { lastAssistantMessageIsCompleteWithApprovalResponses as sendAutomaticallyWhen } from "ai";
 import { AccordChatTransport } from "../ai.js";
 import { PermanentError, Worker } from "../worker.js";
 import { becomes, connect } from "./support/clients.js";
 import { inTime, until } from "./support/until.js";
-import { createWorld, read } from "./support/world.js";
+import { createWorld } from "./support/world.js";
 
-/** Each message as its role, followed by its texts and questions. */
+/** Each message as its role, followed by its texts, questions and tool calls. */
 const summary = (messages) =>
-  messages.map(({ role, parts }) => [role, ...parts.map((part) => part.text ?? part.data)]);
+  messages.map(({ role, parts }) => [
+    role,
+    ...parts.map((part) => part.text ?? part.data ?? part.url ?? `${part.input} ${part.state}`),
+  ]);
+const contents = ({ chat }) => JSON.parse(JSON.stringify(chat.messages.map(({ parts }) => parts)));
 const ended = (call) => inTime("the chat's call to end", call);
 
 describe("the AI SDK's chat", () => {
@@ -34,10 +38,12 @@ describe("the AI SDK's chat", () => {
   }
 
   /** Does what a page does when it loads. */
-  async function open(t, id = world.channel.id, options = { agent: "dice" }) {
+  async function open(t, id = world.channel.id, options = { agent: "dice" }, chatOptions = {}) {
     const accord = connect(t, world.cluster.urls, { username: "sample-a" });
     const transport = new AccordChatTransport(accord, world.channel.server, id, options);
-    const chat = new Chat({ transport, messages: await transport.loadMessages() });
+    const [messages, generateId] = [await transport.loadMessages(), transport.generateId];
+    const chat = new Chat({ transport, messages, generateId, sendAutomaticallyWhen, ...chatOptions });
+    const follow = () => t.after(transport.subscribe((update) => (chat.messages = update(chat.messages))));
     const shows = (...messages) => becomes(() => summary(chat.messages), messages);
     const receives = async (text) => {
       const channel = accord.channel(world.channel.server, id);
@@ -46,7 +52,7 @@ describe("the AI SDK's chat", () => {
       );
       channel.leave();
     };
-    return { chat, transport, shows, receives };
+    return { chat, transport, shows, receives, follow, join: () => accord.channel(world.channel.server, id) };
   }
 
   for (const reply of ["stream", "message"]) {
@@ -99,49 +105,78 @@ describe("the AI SDK's chat", () => {
       await shows(["user", "Save it"], ["assistant", "Well.", question]);
     }
     await ended(second.chat.sendMessage({ text: "/tmp" }));
-    const answer = ["assistant", "Well. In /tmp.", { ...question, reply: "/tmp" }];
+    const [before, after] = [
+      ["assistant", "Well.", { ...question, reply: "/tmp" }],
+      ["assistant", " In /tmp."],
+    ];
     for (const { shows } of [second, await open(t, id, {})])
-      await shows(["user", "Save it"], answer, ["user", "/tmp"]);
+      await shows(["user", "Save it"], before, ["user", "/tmp"], after);
+    await first.receives("/tmp");
     await ended(first.chat.resumeStream());
-    await first.shows(["user", "Save it"], answer);
+    assert.deepEqual(summary(first.chat.messages).at(-1), after);
   });
 
-  /** Returns a function that opens a tab on a new conversation. "Help" asks two questions, and returns the replies. */
-  async function converse(t, kind, reply = "stream") {
-    const handler = async (job) => {
-      if (job.text !== "Help") return `Heard ${job.text}`;
-      return `${(await job.ask("Refund?")).message}, ${(await job.ask("Close?")).message}`;
-    };
+  async function help(job) {
+    if (job.text !== "Help") return `Heard ${job.text}`;
+    return `${(await job.ask("Refund?")).message}, ${(await job.ask("Close?")).message}`;
+  }
+  const refund = [
+    ["user", "Help"],
+    ["assistant", { text: "Refund?" }],
+  ];
+  const refunded = [
+    ["user", "Help"],
+    ["assistant", { text: "Refund?", reply: "yes" }],
+  ];
+  const close = ["assistant", { text: "Close?" }];
+  const heard = (text) => [
+    ["user", text],
+    ["assistant", `Heard ${text}`],
+  ];
+
+  /** Returns a function that opens a tab on a new conversation. */
+  async function converse(t, kind, reply = "stream", handler = help) {
     await work(t, handler, { triggers: [kind], reply });
     if (kind === "command") return () => open(t);
     const accord = connect(t, world.cluster.urls, { username: "sample-a" });
     const { id } = await accord.openDirect(world.channel.server, [], { agent: "dice" });
-    return () => open(t, id, {});
+    return (chatOptions) => open(t, id, {}, chatOptions);
   }
   const say = ({ chat }, text, messageId) => ended(chat.sendMessage({ text, messageId }));
+  const jobStates = async ({ join }) =>
+    (await join().request("/jobs")).sort((one, other) => one.seq - other.seq).map(({ state }) => state);
 
   for (const kind of ["command", "direct"]) {
-    it(`answers no question from a stale tab, by regenerating or by editing, with the ${kind} trigger`, async (t) => {
+    it(`answers no question from a stale tab, with the ${kind} trigger`, async (t) => {
       const tab = await converse(t, kind);
       const [first, empty] = [await tab(), await tab()];
       await say(first, "Help");
       const stale = await tab();
       await say(first, "yes");
-      const [regenerating, editing] = [await tab(), await tab()];
-      await stale.receives("yes");
       await say(stale, "stale");
       assert.match(stale.chat.error.message, /already answered/);
-      const asking = ["assistant", "", { text: "Refund?", reply: "yes" }, { text: "Close?" }];
-      await stale.shows(["user", "Help"], asking, ["user", "stale"]);
-      await ended(regenerating.chat.regenerate());
-      await say(editing, "edited", editing.chat.lastMessage.id);
+      await stale.shows(...refunded, ["user", "stale"], close);
       await say(empty, "unaware");
-      assert.deepEqual(
-        [regenerating, editing, empty].map(({ chat }) => chat.lastMessage.parts[0].text),
-        ["Heard yes", "Heard edited", "Heard unaware"],
-      );
+      await empty.shows(...heard("unaware"));
+      await (await tab()).shows(...refunded, ["user", "yes"], close, ...heard("unaware"));
       await say(stale, "no");
-      assert.deepEqual([stale.chat.status, stale.chat.messages[1].parts[0].text], ["ready", "yes, no"]);
+      assert.deepEqual([stale.chat.status, stale.chat.lastMessage.parts[0].text], ["ready", "yes, no"]);
+    });
+
+    it(`cancels a job instead of answering it when a reply is resent, with the ${kind} trigger`, async (t) => {
+      const tab = await (await converse(t, kind))();
+      tab.follow();
+      for (const text of ["Help", "yes"]) await say(tab, text);
+      await ended(tab.chat.regenerate());
+      const closed = [
+        ["user", "Help"],
+        ["assistant", { text: "Refund?", closed: true }],
+      ];
+      await tab.shows(...closed, ...heard("yes"));
+      for (const text of ["Help", "yes"]) await say(tab, text);
+      await say(tab, "edited", tab.chat.messages.at(-2).id);
+      await tab.shows(...closed, ...heard("yes"), ...closed, ...heard("edited"));
+      assert.deepEqual(await jobStates(tab), ["cancelled", "done", "cancelled", "done"]);
     });
   }
 
@@ -151,28 +186,141 @@ describe("the AI SDK's chat", () => {
     const tabs = [await tab(), await tab()];
     await Promise.all(tabs.map((each) => say(each, "yes")));
     assert.deepEqual(tabs.map(({ chat }) => chat.status).sort(), ["error", "ready"]);
-    const asking = ["assistant", "", { text: "Refund?", reply: "yes" }, { text: "Close?" }];
-    await (await tab()).shows(["user", "Help"], asking, ["user", "yes"]);
+    await (await tab()).shows(...refunded, ["user", "yes"], close);
+  });
+
+  it("sends a queued message as a command, and answers an earlier question by its id", async (t) => {
+    const tab = await (await converse(t, "direct"))({ experimental_queue: true });
+    await Promise.all([say(tab, "Help"), say(tab, "early")]);
+    await tab.shows(...refund, ...heard("early"));
+    const metadata = { replyTo: tab.chat.messages[1].parts[0].id };
+    await ended(tab.chat.sendMessage({ text: "yes", metadata }));
+    await tab.shows(...refunded, ...heard("early"), ["user", "yes"], close);
+  });
+
+  it("stops no job of another tab", async (t) => {
+    const tab = await converse(t, "direct");
+    const tabs = [await tab(), await tab()];
+    for (const each of tabs) await say(each, "Help");
+    await ended(tabs[0].transport.stop());
+    assert.deepEqual(await jobStates(tabs[0]), ["cancelled", "waiting"]);
+  });
+
+  it("drops an answer that is regenerated while it streams", async (t) => {
+    let runs = 0;
+    const tab = await converse(t, "direct", "stream", async (job) => {
+      await job.stream(`Run ${++runs}`);
+      if (runs === 1) await once(job.signal, "abort");
+    });
+    const { chat, shows } = await tab();
+    const sending = chat.sendMessage({ text: "Go" });
+    await shows(["user", "Go"], ["assistant", "Run 1"]);
+    await ended(Promise.all([chat.regenerate(), sending]));
+    await shows(["user", "Go"], ["assistant", "Run 2"]);
+  });
+
+  it("has the same parts live, resumed and in another tab, through a new attempt", async (t) => {
+    const signals = new EventTarget();
+    const tab = await converse(t, "direct", "stream", async (job) => {
+      const call = { id: "c", type: "tool-roll", toolCallId: "c", input: job.attempt };
+      await job.part({ id: "r1", type: "reasoning", text: "Think", state: "done" });
+      await job.part({ id: "r2", type: "reasoning", text: "ing", state: "done", continues: true });
+      await job.stream("🙂 One");
+      await job.part({ ...call, state: "input-available" });
+      await job.part({ id: "s", type: "step-start" });
+      await job.part({ id: "d", type: "data-progress", data: 0 });
+      await once(signals, "next");
+      if (job.attempt === 1) throw new Error("sample failure");
+      await job.part({ ...call, state: "output-available", output: 6 });
+      await job.part({ id: "d", type: "data-progress", data: 1 });
+      await job.part({ id: "u", type: "source-url", url: "urn:sample" });
+      await job.stream("Two");
+    });
+    const [live, other] = [await tab(), await tab()];
+    other.follow();
+    const turn = (...rest) => [
+      ["user", "Go"],
+      ["assistant", "Thinking", "🙂 One", ...rest],
+    ];
+    const sending = say(live, "Go");
+    await live.shows(...turn("1 input-available", 0));
+    const resumed = await tab();
+    const resuming = resumed.chat.resumeStream();
+    for (const attempt of [1, 2]) {
+      for (const { shows } of [live, other, resumed]) await shows(...turn(`${attempt} input-available`, 0));
+      signals.dispatchEvent(new Event("next"));
+    }
+    await ended(Promise.all([sending, resuming]));
+    const loaded = await tab();
+    await loaded.shows(...turn("2 output-available", 1, "urn:sample", "Two"));
+    for (const each of [live, other, resumed]) await becomes(() => contents(each), contents(loaded));
+  });
+
+  it("gives each parallel approval its own response, and refuses that of a stale tab", async (t) => {
+    const tab = await converse(t, "direct", "stream", async (job) => {
+      const calls = ["mail", "erase"].map((id) => ({ id, type: "tool-run", toolCallId: id, input: id }));
+      for (const call of calls) await job.part({ ...call, state: "input-available" });
+      const replies = await Promise.all(
+        calls.map(({ toolCallId }) => job.ask("Sure?", { data: { toolCallId } })),
+      );
+      await job.part({ ...calls[0], state: "output-available", output: "sent" });
+      await job.stream(replies.map(({ data }) => `${data.approved} ${data.reason}`).join());
+    });
+    const respond = async ({ chat }, approved, reason) => {
+      await until("the question", () => chat.status === "ready");
+      const { approval } = chat.lastMessage.parts.find(({ state }) => state === "approval-requested");
+      await chat.addToolApprovalResponse({ id: approval.id, approved, reason });
+    };
+    const asked = (toolCallId, more) => ({ text: "Sure?", data: { toolCallId }, ...more });
+    const turn = (...parts) => [
+      ["user", "Go"],
+      ["assistant", ...parts],
+    ];
+    const live = await tab();
+    await say(live, "Go");
+    const stale = await tab();
+    await stale.shows(...turn("mail approval-requested", asked("mail")));
+    const mail = asked("mail", { reply: "yes" });
+    for (const each of [live, stale]) {
+      await respond(each, true, "fine");
+      await each.shows(...turn("mail approval-responded", mail, "erase approval-requested", asked("erase")));
+    }
+    assert.match((await until("the refusal", () => stale.chat.error)).message, /already answered/);
+    await respond(live, false, "never");
+    const erase = asked("erase", { reply: "no" });
+    await live.shows(
+      ...turn("mail output-available", mail, "erase output-denied", erase, "true fine,false never"),
+    );
+    await becomes(() => live.chat.status, "ready");
+    assert.deepEqual(contents(live), contents(await tab()));
   });
 
   for (const reply of ["stream", "message"]) {
-    it(`follows another tab, and restores no edited turn, with reply = ${reply}`, async (t) => {
+    it(`follows another tab's replies, edits and deletions, with reply = ${reply}`, async (t) => {
       const tab = await converse(t, "direct", reply);
       const [one, other] = [await tab(), await tab()];
-      for (const { chat, transport } of [one, other])
-        t.after(transport.subscribe((update) => (chat.messages = update(chat.messages))));
+      for (const { follow } of [one, other]) follow();
+      const allShow = async (...messages) => {
+        for (const { shows } of [one, other, await tab()]) await shows(...messages);
+      };
       await say(one, "Help");
-      await other.shows(["user", "Help"], ["assistant", "", { text: "Refund?" }]);
+      await allShow(...refund);
       await say(other, "yes");
-      const refund = { text: "Refund?", reply: "yes" };
-      await one.shows(["user", "Help"], ["assistant", "", refund, { text: "Close?" }], ["user", "yes"]);
+      await allShow(...refunded, ["user", "yes"], close);
       await say(one, "no");
-      const answer = ["assistant", "yes, no", refund, { text: "Close?", reply: "no" }];
-      for (const { shows } of [one, other])
-        await shows(["user", "Help"], answer, ["user", "yes"], ["user", "no"]);
+      const closed = ["assistant", { text: "Close?", reply: "no" }];
+      await allShow(...refunded, ["user", "yes"], closed, ["user", "no"], ["assistant", "yes, no"]);
       await say(other, "A", other.chat.messages[0].id);
       await say(one, "B");
-      await other.shows(["user", "A"], ["assistant", "Heard A"], ["user", "B"], ["assistant", "Heard B"]);
+      await allShow(...heard("A"), ...heard("B"));
+      await ended(other.chat.regenerate());
+      await becomes(() => one.chat.lastMessage.id, other.chat.lastMessage.id);
+      await allShow(...heard("A"), ...heard("B"));
+      const channel = one.join();
+      const seqOf = (text) => channel.state.messages.findLast(({ message }) => message === text).seq;
+      await channel.delete(seqOf("A"));
+      await channel.edit(seqOf("B"), "C");
+      await allShow(["user", "C"], ["assistant", "Heard B"]);
     });
 
     it(`marks a failure and a cut answer, live and after a reload, with reply = ${reply}`, async (t) => {
@@ -227,43 +375,5 @@ describe("the AI SDK's chat", () => {
     assert.match(chat.error.message, /only text/);
     await ended(chat.sendMessage({ text: "Anyone?" }));
     assert.match(chat.error.message, /No agent/);
-  });
-
-  it("runs API.md's component in strict mode, and leaves the job running when it unmounts", async (t) => {
-    let finish;
-    await work(t, async (job) => {
-      await job.stream("One");
-      await new Promise((resolve) => (finish = resolve));
-      await job.stream(" two");
-    });
-    const { server, id } = world.channel;
-    const contents = `import { Accord } from "accord-client";
-      import { StrictMode } from "react";
-      import { createRoot } from "react-dom/client";
-      const accord = new Accord(${JSON.stringify(world.cluster.urls)}, { username: "sample-a" });
-      const [server, id] = ${JSON.stringify([server, id])};
-      ${read("API.md").match(/```tsx\n(.*?)```/s)[1]}
-      const root = createRoot(document.querySelector("main"));
-      window.mount = async () =>
-        root.render(<StrictMode><Assistant key={Math.random()} history={await transport.loadMessages()} /></StrictMode>);
-      mount();`;
-    const stdin = { contents, loader: "tsx", resolveDir: import.meta.dirname };
-    const { outputFiles } = await build({
-      stdin,
-      jsx: "automatic",
-      bundle: true,
-      format: "esm",
-      write: false,
-    });
-    const page = await world.tab();
-    await page.addScriptTag({ content: outputFiles[0].text, type: "module" });
-    const shows = (...texts) => becomes(() => page.locator("p").allTextContents(), texts);
-    await page.getByRole("button", { name: "Ask" }).click();
-    await shows("Roll for me", "One");
-    const old = await page.locator("section").elementHandle();
-    await page.evaluate(() => mount());
-    await old.waitForElementState("hidden");
-    finish();
-    await shows("Roll for me", "One two");
   });
 });
