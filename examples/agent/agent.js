@@ -35,9 +35,12 @@ async function answer(job) {
     for (const { approvalId, toolCall } of turn.approvals) {
       const { order, amount } = /** @type {z.infer<typeof refundSchema>} */ (toolCall.input);
       const reply = await job.ask(`Refund $${amount} for order ${order}? Reply yes or no.`, {
+        // The id is part of a saved step, so it names the same call in each run.
         key: approvalId,
+        data: { toolCallId: toolCall.toolCallId },
       });
       const approved = /^\s*y(es)?\W*$/i.test(reply?.message ?? "");
+      if (!approved) await showCall(job, toolCall, { state: "output-denied" });
       content.push({ type: "tool-approval-response", approvalId, approved, reason: reply?.message });
     }
     if (content.length > 0) messages.push({ role: "tool", content });
@@ -62,11 +65,26 @@ async function callModel(job, messages) {
   for await (const part of result.stream) {
     if (part.type === "error") throw part.error;
     if (part.type === "text-delta") await job.stream(part.text);
+    if (part.type === "tool-call") await showCall(job, part, { state: "input-available" });
+    if (part.type === "tool-result")
+      await showCall(job, part, { state: "output-available", output: part.output });
+    if (part.type === "tool-error")
+      await showCall(job, part, { state: "output-error", errorText: "The tool failed." });
   }
   const hasToolCalls = (await result.toolCalls).length > 0;
   if (hasToolCalls && (await result.text)) await job.stream("\n\n");
   const approvals = (await result.content).filter((part) => part.type === "tool-approval-request");
   return { messages: await result.responseMessages, usage: await result.usage, hasToolCalls, approvals };
+}
+
+/**
+ * Adds a tool call to the answer, or updates it.
+ * @param {Job} job
+ * @param {{toolCallId: string, toolName: string, input: unknown}} call
+ * @param {object} progress
+ */
+function showCall(job, { toolCallId, toolName, input }, progress) {
+  return job.part({ id: toolCallId, type: `tool-${toolName}`, toolCallId, input, ...progress });
 }
 
 const refundSchema = z.object({ order: z.string(), amount: z.number().positive() });

@@ -43,6 +43,7 @@ after(() => example?.stop());
 const nextCall = () => until("a call of the model", () => calls.shift());
 const isReady = (page) => page.locator('[role=log][aria-busy="false"]').waitFor({ state: "attached" });
 const shows = (page, ...texts) => becomes(() => page.locator("article p").allTextContents(), texts);
+const showsTool = (page, text) => becomes(() => page.locator(".tool").allTextContents(), [text]);
 
 async function send(page, text) {
   await isReady(page);
@@ -69,6 +70,7 @@ test("a job survives the death of all nodes while it waits, and of its worker wh
   plan.say("I can do that.");
   plan.refund({ order: "A7", amount: 20 });
   await page.getByText("Refund $20 for order A7? Reply yes or no.").waitFor();
+  await showsTool(page, 'refund({"order":"A7","amount":20}) needs approval');
   await inspect(page, "agent-question");
 
   await example.crashAndRestart();
@@ -77,7 +79,7 @@ test("a job survives the death of all nodes while it waits, and of its worker wh
   assert.deepEqual(refunds("A7"), []);
   await send(page, "yes");
   (await nextCall()).say("This text is lo");
-  await shows(page, "Refund order A7", "I can do that.\n\nThis text is lo", "yes");
+  await shows(page, "Refund order A7", "I can do that.", "yes", "This text is lo");
 
   await example.enter("w", "the worker is down");
   await example.enter("w", "the worker has started");
@@ -89,7 +91,8 @@ test("a job survives the death of all nodes while it waits, and of its worker wh
   });
   retry.end("You have your $20 back.");
   const answer = "I can do that.\n\nYou have your $20 back.";
-  await shows(page, "Refund order A7", answer, "yes");
+  await shows(page, "Refund order A7", "I can do that.", "yes", "You have your $20 back.");
+  await showsTool(page, 'refund({"order":"A7","amount":20}) done');
   await isReady(page);
 
   assert.equal(refunds("A7").length, 1);
@@ -111,7 +114,8 @@ test("a declined refund is not made, and Stop ends the request to the model", as
   await send(page, "no");
   const call = await nextCall();
   call.say("As you wish");
-  await shows(page, "Refund order B2", "As you wish", "no");
+  await shows(page, "Refund order B2", "no", "As you wish");
+  await showsTool(page, 'refund({"order":"B2","amount":5}) declined');
   await page.getByRole("button", { name: "Stop" }).click();
   await page.getByText("Stopped").waitFor();
   await inTime("the call of the model to be aborted", call.closed);

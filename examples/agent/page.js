@@ -2,11 +2,19 @@
 
 import { useChat } from "@ai-sdk/react";
 import { AccordChatTransport } from "accord-client/ai";
+import { getToolName, isToolUIPart } from "ai";
 import { useEffect } from "react";
 import { createRoot } from "react-dom/client";
 import { element, enterRoom } from "../shared/room.js";
 
 /** @import { AccordUIMessage } from "accord-client/ai" */
+
+const TOOL_STATES = new Map([
+  ["approval-requested", "needs approval"],
+  ["output-available", "done"],
+  ["output-denied", "declined"],
+  ["output-error", "failed"],
+]);
 
 const { accord, server, channel } = await enterRoom();
 const transport = new AccordChatTransport(accord, server, channel, { agent: "support" });
@@ -16,6 +24,7 @@ createRoot(element("chat")).render(<Chat history={await transport.loadMessages()
 function Chat({ history }) {
   const { messages, sendMessage, setMessages, status, error } = useChat({
     transport,
+    generateId: transport.generateId,
     messages: history,
     resume: true,
   });
@@ -44,17 +53,30 @@ function Chat({ history }) {
 
 /** @param {{message: AccordUIMessage}} props */
 function Message({ message: { role, parts, metadata } }) {
-  const text = parts.map((part) => (part.type === "text" ? part.text : "")).join("");
-  const questions = parts.filter((part) => part.type === "data-question");
   return (
     <article className={role}>
-      <p>{text}</p>
-      {questions.map(({ id, data }) => (
-        <blockquote key={id}>{data.text}</blockquote>
-      ))}
+      {parts.map(renderPart)}
       {metadata?.interrupted && <small>Stopped</small>}
       {metadata?.truncated && <small>Cut off</small>}
       {metadata?.failed && <small>Failed</small>}
     </article>
+  );
+}
+
+/**
+ * @param {AccordUIMessage["parts"][number]} part
+ * @param {number} index
+ */
+function renderPart(part, index) {
+  if (part.type === "text") return part.text.trim() && <p key={index}>{part.text.trim()}</p>;
+  if (part.type === "data-question") return <blockquote key={index}>{part.data.text}</blockquote>;
+  if (!isToolUIPart(part)) return null;
+  return (
+    <div key={index} className="tool">
+      <code>
+        {getToolName(part)}({JSON.stringify(part.input)})
+      </code>{" "}
+      <small>{TOOL_STATES.get(part.state) ?? "called"}</small>
+    </div>
   );
 }

@@ -2,6 +2,7 @@
 
 import { html, nothing } from "../ui/draw.js";
 import { minute } from "../ui/format.js";
+import { approvalButtons } from "./approval.js";
 import { findLoaded } from "./copies.js";
 import { isParked } from "./jobs.js";
 import { jumpTo } from "./navigation.js";
@@ -14,18 +15,20 @@ import { startReply } from "./reply.js";
  * Renders a job's status with its buttons.
  * @param {Room} room
  * @param {Pick<Work, "id" | "status" | "command">} work
+ * @param {import("../../accord.js").Message} [message] The message that shows it.
  */
-export function jobState(room, { id, status, command }) {
+export function jobState(room, { id, status, command }, message) {
   const { session } = room;
   const question = isOwnQuestion(room, command) ? command?.question : undefined;
   const answer =
     question &&
     html`<button class="small primary" @click=${() => session.attempt(() => startAnswer(room, question.seq))}>Answer</button>`;
+  const approval = question && question.id === message?.id ? approvalButtons(room, message) : undefined;
   const stop = html`<button class="small" @click=${() => session.attempt(() => room.jobs.stop(id))}>Stop</button>`;
   return html`
     <span class="row wrap job">
       <span class="state info">${waitText(room, command) ?? status}</span>
-      ${room.mayWrite ? html`<span class="row">${answer}${stop}</span>` : nothing}
+      ${room.mayWrite ? html`<span class="row">${approval ?? answer}${stop}</span>` : nothing}
     </span>`;
 }
 

@@ -6,12 +6,15 @@ import { icon } from "../ui/icons.js";
 import { markdown } from "../ui/markdown.js";
 import { agentBadge, avatar } from "../ui/parts.js";
 import { actionsButton, toggleReaction } from "./actions.js";
+import { isApprovalData } from "./approval.js";
 import { editView } from "./edit.js";
 import { groupReactions } from "./emoji.js";
 import { jobState } from "./job-view.js";
 import { isParked } from "./jobs.js";
+import { partsView } from "./message-parts.js";
 import { openThread } from "./navigation.js";
 import { findIn } from "./scroll.js";
+import { supersededLabel } from "./superseded.js";
 
 /** @import { Message } from "../../accord.js" */
 /** @import { Room } from "./room.js" */
@@ -32,27 +35,37 @@ export function messageView(room, message, { isFirst, thread, quoted }) {
   const job = room.jobs.of(message.seq);
   const isQuestion = job?.question?.seq === message.seq;
   const isPaused = job && job.state !== "running";
-  return entryView(room, isPaused ? { ...message, streaming: false } : message, {
+  const parts = message.parts && partsView(room, message);
+  const entry = { ...message, message: parts?.rest ?? message.message, streaming: message.streaming && !isPaused };
+  const superseded = supersededLabel(room, message);
+  return entryView(room, entry, {
     isFirst: isFirst || isQuestion,
     isQuestion,
+    isReplaced: superseded === "Superseded",
     isTarget: room.target === message.seq,
-    above: [!thread && threadLink(room, message.thread), quoted && quote(room, quoted)],
-    state: stateView(room, message, job),
+    above: [!thread && threadLink(room, message.thread), quoted && quote(room, quoted), !edit && parts?.start],
+    state: superseded
+      ? html`<span class="state" title="A later message replaces this turn, and the agent no longer sees it">${superseded}</span>`
+      : stateView(room, message, job),
     editor: edit && edit.thread === thread ? editView(room, message, edit) : undefined,
-    below: [footer(room, message, thread), actionsButton(room, message, thread)],
+    below: [parts?.sources, footer(room, message, thread), actionsButton(room, message, thread)],
   });
 }
 
 /**
  * @param {Room} room
  * @param {Entry} entry
- * @param {{isFirst: boolean, state: unknown, isTarget?: boolean, isQuestion?: boolean, above?: unknown[], editor?: unknown, below?: unknown}} parts
+ * @param {{isFirst: boolean, state: unknown, isTarget?: boolean, isQuestion?: boolean, isReplaced?: boolean, above?: unknown[], editor?: unknown, below?: unknown}} parts
  */
-export function entryView(room, entry, { isFirst, state, isTarget, isQuestion, above = [], editor, below }) {
+export function entryView(
+  room,
+  entry,
+  { isFirst, state, isTarget, isQuestion, isReplaced, above = [], editor, below },
+) {
   const { username, timestamp, agent, seq, streaming, edited_at } = entry;
   const author = agent ? username : room.session.names.author(entry);
   const text = entry.deleted ? html`<em class="muted">Message deleted</em>` : markdown(entry.message);
-  const data = guard([entry.data], () => entry.data && dataView(entry.data));
+  const data = guard([entry.data], () => (entry.data && !isApprovalData(entry.data) ? dataView(entry.data) : nothing));
   // An agent's reply is edited only by a new attempt or by its final text.
   const edited = agent
     ? nothing
@@ -62,7 +75,7 @@ export function entryView(room, entry, { isFirst, state, isTarget, isQuestion, a
     <div class="row wrap"><div class="text markdown ${streaming ? "growing" : ""}" dir="auto">${text}${edited}</div>${state}</div>`;
   return html`
     <article class="message ${isFirst ? "first" : ""} ${isTarget ? "target" : ""} ${isQuestion ? "question" : ""}
-      ${isMention ? "mention" : ""}"
+      ${isMention ? "mention" : ""} ${isReplaced ? "superseded" : ""}"
       data-seq=${seq ?? nothing} tabindex=${seq ? -1 : nothing}>
       ${isFirst ? avatar(author, username) : nothing}
       <div class=${isFirst ? "row" : "unseen"}>
@@ -131,9 +144,10 @@ export function quote({ session }, quoted) {
  * @param {Message} message
  * @param {import("./jobs.js").Job | undefined} job The job of a command, a question or a streamed reply.
  */
-function stateView(room, { id, seq, streaming, interrupted, failed, truncated, deleted }, job) {
+function stateView(room, message, job) {
+  const { id, seq, streaming, interrupted, failed, truncated, deleted } = message;
   if (job && isParked(job) && seq === (job.question?.seq ?? job.reply_seq ?? job.seq)) {
-    return jobState(room, { id: job.id, status: "", command: job });
+    return jobState(room, { id: job.id, status: "", command: job }, message);
   }
   if (streaming) {
     // The question has the buttons.

@@ -255,15 +255,23 @@ export class Room {
    * @param {string} text
    * @param {number | undefined} thread
    */
-  async send(text, thread) {
-    const began = performance.now();
-    if (!thread) this.reading.line = undefined;
-    this.members.joinOnPost();
+  send(text, thread) {
     const replyTo = this.replyTarget(thread)?.id;
     this.clearReplyTarget(thread);
     const mentions = this.session.hasInbox ? findMentions(text, this.session.names) : [];
+    return this.post(text, { thread, replyTo, mentions });
+  }
+
+  /**
+   * @param {string} text
+   * @param {import("../../accord.js").MessageOptions} options
+   */
+  async post(text, options) {
+    const began = performance.now();
+    if (!options.thread) this.reading.line = undefined;
+    this.members.joinOnPost();
     try {
-      const { id, hint } = await this.channel.send(text, { thread, replyTo, mentions });
+      const { id, hint } = await this.channel.send(text, options);
       const ms = performance.now() - began;
       this.timings = new Map([...this.timings.set(id, ms)].slice(-KEPT_MAX));
       this.#onAcknowledged(ms);

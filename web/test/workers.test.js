@@ -18,6 +18,7 @@ import {
   PHONE,
   say,
   see,
+  shows,
   signIn,
   write,
 } from "./support/page.js";
@@ -195,6 +196,68 @@ test("in a direct conversation with an agent, the next message answers its quest
     await say(page, "Lisbon");
     const second = await claim(channel);
     assert.deepEqual([second.job, second.input.message], [first.job, "Lisbon"]);
+  });
+});
+
+test("a reply shows its parts, each approval answers its own question, and superseded turns are marked", async () => {
+  const channel = await channelWithAgent();
+  await visit(channel, "ada", async (page) => {
+    await click(page, "New direct message");
+    await dialog(page, "New direct message").getByLabel("Agent").selectOption("research");
+    await click(page, "Open");
+    await see(page, "your direct conversation with the agent research");
+    await say(page, "Refund order 7");
+    const first = await claim(channel);
+    await say(page, "Close my account");
+    const second = await claim(channel);
+    const tool = { type: "tool-refund", toolCallId: "a", state: "input-available", input: { order: "<b>7</b>" } };
+    for (const [index, { before: text, ...part }] of [
+      tool,
+      { before: "I found **order 7**.", type: "reasoning", text: "It is " },
+      { type: "reasoning", text: "unused.", continues: true },
+      { type: "source-url", url: "https://shop.invalid/terms", title: "Refund terms" },
+      { type: "source-url", url: "javascript:void 0", title: { toString: 1 } },
+      { type: "<b>sample</b>", value: 1 },
+    ].entries())
+      await first.act("append", { index, text, part: { id: `${index}`, ...part } });
+    await first.act("wait", { message: "Refund $20?", data: { toolCallId: "a" } });
+    await second.act("wait", { message: "Close it?", data: { toolCallId: "b" } });
+    const reply = message(page, 3);
+    const outline = (status, rest) =>
+      shows(reply.locator("summary, .text"), [
+        `Tool refund ${status}`,
+        "I found order 7.",
+        "Reasoning",
+        "<b>sample</b>",
+        rest,
+      ]);
+    await outline("Needs approval", "");
+    await see(reply, '"order": "<b>7</b>"');
+    await reply.getByText("Reasoning").click();
+    await see(reply, "It is unused.");
+    await shows(reply.getByRole("link"), ["Refund terms"]);
+    await inspect(page, "approval");
+
+    for (const [seq, name, { job }, text, data] of [
+      [4, "Approve", first, "yes", { toolCallId: "a", approved: true }],
+      [5, "Deny", second, "no", { toolCallId: "b", approved: false }],
+    ]) {
+      await click(message(page, seq), name);
+      const next = await claim(channel);
+      assert.deepEqual([next.job, next.input.message, next.input.data], [job, text, data]);
+      const state = data.approved ? "output-available" : "output-denied";
+      await next.act("append", { index: 0, text: "As you wish.", part: { ...tool, id: "0", state } });
+      await next.act("complete", {});
+    }
+    await outline("Done", "As you wish.");
+    const post = { username: "ada", message: "Keep my account", supersedes: 2 };
+    await cluster.request(`/api/servers/${first.server}/channels/${first.channel}/messages`, post);
+    await page.reload();
+    await outline("Done", "As you wish.");
+    await see(message(page, 2), "Superseded");
+    const marked = await page.locator(".superseded").evaluateAll((all) => all.map(({ dataset }) => dataset.seq));
+    assert.deepEqual(marked, [..."25678"]);
+    await see(reply, "Partly superseded");
   });
 });
 
