@@ -3,7 +3,10 @@
 //! The conversation of a command in a thread is that thread. That of any other command is the channel without the
 //! replies in its threads.
 
+use std::collections::BTreeSet;
+
 use accord_raft::Consistency;
+use accord_raft::HeldJob;
 use accord_raft::Query;
 use accord_raft::Range;
 use accord_raft::ReadError;
@@ -11,10 +14,13 @@ use accord_raft::machine::Message;
 use accord_raft::machine::Pos;
 use uuid::Uuid;
 
+use super::chronology;
+use super::defined::party_of;
 use super::question::Line;
 use super::retry::Failure;
 use super::retry::FailureKind;
 use super::runner::AttemptContext;
+use super::superseded::Superseded;
 use accord_common::command::find_agent;
 
 /// The number of a channel's messages that one scan looks at, and the size of its later pages.
@@ -22,12 +28,15 @@ const SCANNED_MAX: u64 = 1_000;
 const PAGE: usize = 200;
 /// A scan ends once it has kept this much text.
 const BYTES_MAX: usize = 4 << 20;
+/// The number of answers that are read because only their questions are among the newest messages.
+const INTERRUPTED_MAX: usize = 4;
 
 /// A command that is not deleted, and its conversation.
 pub struct Excerpt {
     command: Message,
     /// Oldest first, including deleted messages.
     others: Vec<Message>,
+    superseded: Superseded,
     /// The position at which the command was read.
     pub pos: Pos,
     /// The seq of the oldest message that the channel retains.
@@ -52,14 +61,18 @@ impl Excerpt {
                 "the command was deleted",
             ));
         }
+        let mut superseded = Superseded::new(party_of(context.channel));
+        superseded.observe(&command);
         let mut excerpt = Excerpt {
             command,
             others: Vec::new(),
+            superseded,
             pos: page.extent.pos,
             oldest: page.extent.oldest,
         };
         if earlier_max > 0 {
             excerpt.add_earlier(context, earlier_max).await?;
+            excerpt.add_interrupted(context).await?;
             excerpt.add_quoted(context).await?;
         }
         Ok(excerpt)
@@ -72,16 +85,40 @@ impl Excerpt {
     ) -> Result<(), Failure> {
         let before = self.command.seq;
         let Some(root) = self.command.thread() else {
-            self.add(scan(context, 1..before, limit, |it| it.thread().is_none()).await?);
-            return Ok(());
+            return self
+                .add_newest(context, 1..before, limit, |it| it.thread().is_none())
+                .await;
         };
+        if party_of(context.channel).is_some() {
+            // A post outside the thread may have superseded its replies.
+            self.add_newest(context, root..before, PAGE, |_| false)
+                .await?;
+        }
         let replies = Query::RepliesBefore {
             root,
             before,
             limit,
         };
-        self.add(query(context, replies).await?.messages);
+        let mut replies = query(context, replies).await?.messages;
+        replies.retain(|it| self.superseded.contains(it) == Some(false));
+        self.add(replies);
         self.add(query(context, below(root + 1, 1)).await?.messages);
+        Ok(())
+    }
+
+    /// Adds the older answers that continue after a question. Otherwise an approval would look unhandled.
+    async fn add_interrupted(&mut self, context: &AttemptContext<'_>) -> Result<(), Failure> {
+        let in_thread = self
+            .others
+            .iter()
+            .filter(|it| it.thread() == self.command.thread());
+        let answers = in_thread.filter_map(|it| Some(it.turn().question?.answer.seq));
+        let is_missing =
+            |seq: &u64| *seq >= self.oldest.max(1) && self.others.iter().all(|it| it.seq != *seq);
+        let missing: BTreeSet<u64> = answers.filter(is_missing).collect();
+        for seq in missing.into_iter().rev().take(INTERRUPTED_MAX) {
+            self.add(find(context, Some(seq)).await?);
+        }
         Ok(())
     }
 
@@ -112,22 +149,81 @@ impl Excerpt {
                 && message.thread() == thread
                 && message.reply_to != Some(id)
         };
-        self.add(scan(context, self.command.seq + 1..last + 1, limit, is_reply).await?);
-        Ok(())
+        self.add_newest(context, self.command.seq + 1..last + 1, limit, is_reply)
+            .await
     }
 
-    /// Reads another message in the same form. A deleted one has no text.
-    pub async fn read_line(
+    /// Reads the question of a job's last wait, unless it is deleted, and the reply, which then has no text.
+    pub async fn read_exchange(
+        context: &AttemptContext<'_>,
+        held: &HeldJob,
+    ) -> Result<(Option<Line>, Option<Line>), Failure> {
+        let (asked, input) = (held.detail.work.fields.asked, held.detail.work.input);
+        if asked.or(input).is_none() {
+            return Ok((None, None));
+        }
+        let excerpt = Excerpt::read(context, held.lease.seq(), 0).await?;
+        let input = find(context, input).await?;
+        let question = match (asked, &input) {
+            (None, Some(reply)) if held.detail.work.fields.era.is_some() => {
+                excerpt.find_question(context, reply).await?
+            }
+            _ => find(context, asked).await?,
+        };
+        let line = |message: Message| excerpt.line(&message, &message.body, context);
+        Ok((
+            question.filter(|it| !it.is_deleted()).map(line),
+            input.map(line),
+        ))
+    }
+
+    /// Finds the question that a reply names. Below feature level 12, a job did not record it.
+    async fn find_question(
         &self,
         context: &AttemptContext<'_>,
-        seq: u64,
-    ) -> Result<Option<Line>, Failure> {
-        let found = read_one(context, seq)
-            .await?
-            .messages
-            .into_iter()
-            .find(|it| it.seq == seq);
-        Ok(found.map(|message| self.line(&message, context)))
+        reply: &Message,
+    ) -> Result<Option<Message>, Failure> {
+        match (reply.reply_to, reply.thread() == self.command.thread()) {
+            (Some(id), true) => {
+                let (node, id) = (context.node, Uuid::from_bytes(id));
+                let found = node.find_message(context.channel, id, reply.seq);
+                found.await.map_err(unreadable)
+            }
+            (None, false) => find(context, reply.thread()).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Adds up to `limit` of the newest messages in `seqs` that are wanted and not superseded.
+    async fn add_newest(
+        &mut self,
+        context: &AttemptContext<'_>,
+        seqs: std::ops::Range<u64>,
+        limit: usize,
+        is_wanted: impl Fn(&Message) -> bool,
+    ) -> Result<(), Failure> {
+        let first = seqs.start.max(seqs.end.saturating_sub(SCANNED_MAX));
+        let (mut found, mut before, mut size) = (Vec::<Message>::new(), seqs.end, limit);
+        let superseded = &mut self.superseded;
+        while before > first {
+            let decided = found.iter().map_while(|it| superseded.contains(it)).count();
+            if decided >= limit || found.iter().map(Message::text_bytes).sum::<usize>() >= BYTES_MAX
+            {
+                break;
+            }
+            let count = size.min((before - first) as usize);
+            let page = query(context, below(before, count)).await?.messages;
+            (before, size) = (page.last().map_or(first, |last| last.seq), PAGE);
+            for message in &page {
+                superseded.observe(message);
+            }
+            found.extend(page.into_iter().filter(&is_wanted));
+            found.retain(|it| superseded.contains(it) != Some(true));
+        }
+        found.retain(|it| superseded.contains(it) == Some(false));
+        found.truncate(limit);
+        self.add(found);
+        Ok(())
     }
 
     fn add(&mut self, messages: impl IntoIterator<Item = Message>) {
@@ -136,7 +232,7 @@ impl Excerpt {
     }
 
     pub fn command(&self, context: &AttemptContext<'_>) -> Line {
-        self.line(&self.command, context)
+        self.line(&self.command, &self.command.body, context)
     }
 
     /// Returns the position of the command's last edit as a number that JavaScript reads exactly, or 0.
@@ -147,13 +243,18 @@ impl Excerpt {
         })
     }
 
-    /// Returns the other messages that are not deleted, oldest first.
+    /// Returns the other messages that are not deleted, in the order in which they were written.
     pub fn history(&self, context: &AttemptContext<'_>) -> Vec<Line> {
-        let kept = self.others.iter().filter(|message| !message.is_deleted());
-        kept.map(|message| self.line(message, context)).collect()
+        let pieces = chronology::arrange(&self.others, &self.superseded);
+        let lines = pieces.into_iter().map(|piece| {
+            let mut line = self.line(piece.message, piece.text, context);
+            line.data.take_if(|_| !piece.is_last);
+            line
+        });
+        lines.collect()
     }
 
-    fn line(&self, message: &Message, context: &AttemptContext<'_>) -> Line {
+    fn line(&self, message: &Message, text: &str, context: &AttemptContext<'_>) -> Line {
         let agents = [
             &context.agents.configs,
             std::slice::from_ref(context.config),
@@ -163,7 +264,7 @@ impl Excerpt {
             seq: message.seq,
             timestamp_ms: message.timestamp_ms,
             username: message.username.to_string(),
-            body: message.body.to_string(),
+            body: text.to_owned(),
             data: message.data().map(ToString::to_string),
             thread: message.thread(),
             agent: message.agent.as_ref().map(ToString::to_string),
@@ -183,26 +284,12 @@ impl Excerpt {
     }
 }
 
-/// Returns up to `limit` of the newest messages in `seqs` that are wanted.
-async fn scan(
-    context: &AttemptContext<'_>,
-    seqs: std::ops::Range<u64>,
-    limit: usize,
-    is_wanted: impl Fn(&Message) -> bool,
-) -> Result<Vec<Message>, Failure> {
-    let first = seqs.start.max(seqs.end.saturating_sub(SCANNED_MAX));
-    let (mut found, mut bytes, mut before, mut size) = (Vec::new(), 0, seqs.end, limit);
-    while before > first && found.len() < limit && bytes < BYTES_MAX {
-        let count = size.min((before - first) as usize);
-        let page = query(context, below(before, count)).await?.messages;
-        (before, size) = (page.last().map_or(first, |last| last.seq), PAGE);
-        let room = limit - found.len();
-        for message in page.into_iter().filter(&is_wanted).take(room) {
-            bytes += message.text_bytes();
-            found.push(message);
-        }
-    }
-    Ok(found)
+async fn find(context: &AttemptContext<'_>, seq: Option<u64>) -> Result<Option<Message>, Failure> {
+    let Some(seq) = seq else {
+        return Ok(None);
+    };
+    let page = read_one(context, seq).await?;
+    Ok(page.messages.into_iter().find(|it| it.seq == seq))
 }
 
 /// Reads a committed message. The leader has applied it, but a node that claims a job for a worker may lag.

@@ -24,6 +24,7 @@
 
 mod away;
 mod builtin;
+mod chronology;
 pub mod claim;
 pub mod counters;
 pub mod defined;
@@ -43,6 +44,7 @@ mod slots;
 mod sse;
 mod state;
 pub mod steps;
+mod superseded;
 pub mod webhook;
 mod window;
 

@@ -69,6 +69,7 @@ pub struct AgentInput {
     /// Changes with each edit of the command. `None` below feature level 12.
     pub command_revision: Option<u64>,
     /// The conversation, oldest first, without deleted messages. Only a serial agent's replies are newer than the command.
+    /// An answer has one line for each piece between its questions.
     pub history: Vec<Line>,
 }
 
@@ -103,14 +104,18 @@ pub fn conversation(question: &AgentInput) -> Vec<&Line> {
     let is_kept = |line: &&Line| {
         !line.body.is_empty() && (line.is_pinned || !(is_failure_notice(line) || is_open(line)))
     };
-    let mut lines: Vec<&Line> = history.iter().filter(is_kept).collect();
+    let mut lines: Vec<(&Line, usize)> = history.iter().zip(1..).collect();
     // A serial agent's late replies move up to their commands, so that the turns alternate.
-    let seqs: HashMap<Uuid, u64> = history.iter().map(|line| (line.id, line.seq)).collect();
-    lines.sort_by_key(|line| match line.reply_to {
-        Some(id) if line.seq > command.seq => seqs.get(&id).copied().unwrap_or(0),
-        _ => line.seq,
+    let places: HashMap<Uuid, usize> = lines
+        .iter()
+        .map(|(line, place)| (line.id, *place))
+        .collect();
+    lines.retain(|(line, _)| is_kept(line));
+    lines.sort_by_key(|(line, place)| match line.reply_to {
+        Some(id) if line.seq > command.seq => places.get(&id).copied().unwrap_or(0),
+        _ => *place,
     });
-    lines
+    lines.into_iter().map(|(line, _)| line).collect()
 }
 
 #[cfg(test)]

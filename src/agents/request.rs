@@ -31,6 +31,8 @@ pub struct Progress {
     pub(super) _memory: Option<Permit>,
     /// The key of the last wait.
     pub key: Option<String>,
+    /// The question of the last wait.
+    pub question: Option<Line>,
     /// The asker's reply to the last question.
     pub input: Option<Line>,
 }
@@ -71,6 +73,8 @@ struct Request<'a> {
     steps: Option<&'a Steps>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    question: Option<WireMessage<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     input: Option<WireMessage<'a>>,
     #[serde(flatten)]
@@ -123,6 +127,7 @@ impl RequestBody<'_> {
             checkpoint: progress.checkpoint.as_deref(),
             steps: Some(&progress.steps).filter(|it| !it.is_empty()),
             key: progress.key.as_deref(),
+            question: progress.question.as_ref().map(to_wire),
             input: progress.input.as_ref().map(to_wire),
             claimed: self.claimed.as_ref(),
         };

@@ -68,8 +68,9 @@ pub fn step(window: &mut Vec<Line>, history: &[&Line]) {
     let earlier = std::iter::once(&previous.seq).chain(&seqs);
     let starts = earlier.zip(&seqs).take(seqs.len() / 2 + 1).enumerate();
     let best = starts.max_by_key(|(_, (earlier, seq))| (*earlier ^ *seq).checked_ilog2());
-    let skipped = &seqs[..best.map_or(0, |(place, _)| place)];
-    window.retain(|line| !skipped.contains(&line.seq));
+    // The pieces of an answer share a seq, so lines are dropped by count.
+    let mut skipped = 0..best.map_or(0, |(place, _)| place);
+    window.retain(|line| line.is_pinned || skipped.next().is_none());
 }
 
 fn cost(line: &Line) -> usize {

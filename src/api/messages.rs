@@ -66,6 +66,7 @@ pub struct Post {
     streaming: Option<bool>,
     timestamp: Option<u64>,
     follows: Option<String>,
+    supersedes: Option<u64>,
     mentions: Option<Vec<String>>,
 }
 
@@ -131,6 +132,7 @@ pub async fn post(
         is_streaming: post.streaming.unwrap_or(false),
         timestamp_ms: post.timestamp,
         follows: post.follows,
+        supersedes: post.supersedes,
         mentions: post.mentions.unwrap_or_default(),
     };
     let text = post

@@ -33,13 +33,20 @@ const DAILY_LIMIT: Kind = Kind::new(
 /// The maximum number of calls that wait for the directory. It is reached only while the directory has no majority.
 const UNCOUNTED_MAX: usize = 4_096;
 
-/// Sets the draft's call, if it has one.
+/// Sets the draft's call, if it has one. Refuses `supersedes` outside a conversation with an agent.
 pub fn assign(
     app: &App,
     caller: &Caller,
     channel: &Channel,
     draft: &mut Draft,
 ) -> Result<(), Problem> {
+    if supersedes(draft)
+        && !(party_of(channel).is_some() && is_direct(app, channel).map_err(read_failed)?)
+    {
+        return Err(Problem::bad_request(
+            "The field \"supersedes\" applies only in a direct conversation with an agent; nothing was written.",
+        ));
+    }
     let may_call = draft.body.as_str().starts_with('/')
         || draft.reply_to.is_some()
         || party_of(channel).is_some();
@@ -110,11 +117,10 @@ fn addressed<'a>(
             .iter()
             .any(|it| it.config.name == draft.username.as_str());
     // The answer to a question continues the job that asked it.
-    if is_program || agents.iter().any(|it| replies_to(it, Role::Question)) {
+    if is_program || !supersedes(draft) && agents.iter().any(|it| replies_to(it, Role::Question)) {
         return Ok(None);
     }
-    let is_direct =
-        app.node.visibility((channel.server, channel.id))? == Some(accord_raft::Visibility::Direct);
+    let is_direct = is_direct(app, channel)?;
     let by_reply =
         (agents.iter()).position(|it| it.config.triggers.reply && replies_to(it, Role::Answer));
     let by_party = || {
@@ -123,6 +129,14 @@ fn addressed<'a>(
     };
     let index = by_reply.or_else(by_party);
     Ok(index.and_then(|index| agents.into_iter().nth(index)))
+}
+
+fn supersedes(draft: &Draft) -> bool {
+    (draft.extras.as_ref()).is_some_and(|it| it.supersedes.is_some())
+}
+
+fn is_direct(app: &App, channel: &Channel) -> Result<bool, ReadError> {
+    Ok(app.node.visibility((channel.server, channel.id))? == Some(accord_raft::Visibility::Direct))
 }
 
 fn admits(agent: &Defined<'_>, draft: &Draft) -> bool {

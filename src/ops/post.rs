@@ -12,6 +12,8 @@ use accord_raft::machine::channel::Details;
 use accord_raft::machine::channel::ExtrasRejection;
 use accord_raft::machine::channel::PostRejection;
 use accord_raft::machine::channel::STREAMS_MAX;
+use accord_raft::machine::channel::SUPERSEDED_JOBS_MAX;
+use accord_raft::machine::channel::Turn;
 use accord_raft::machine::channel::mentions;
 use accord_raft::machine::channel::mentions::MENTIONS_MAX;
 use accord_raft::machine::directory::PEOPLE_LEVEL;
@@ -118,6 +120,10 @@ impl Sent {
             data: extras.data.as_deref().map(Into::into),
             thread: extras.thread,
             is_streaming: extras.is_streaming,
+            turn: Turn {
+                supersedes: extras.supersedes,
+                question: None,
+            },
             ..Details::default()
         });
         let imported_ms = self.extras.as_ref().and_then(|extras| extras.timestamp_ms);
@@ -208,6 +214,11 @@ fn validate_extras(
         app,
         text.len() + extras.data.as_ref().map_or(0, String::len) + mentions_bytes,
     )?;
+    if extras.supersedes == Some(0) {
+        return Err(Problem::bad_request(
+            "The field \"supersedes\" must be the seq of a message.",
+        ));
+    }
     if extras.timestamp_ms.is_some() {
         caller.require_identified(&app.access)?;
         if caller.name().is_some() {
@@ -222,6 +233,7 @@ fn validate_extras(
         is_streaming: extras.is_streaming,
         timestamp_ms: extras.timestamp_ms,
         follows: extras.follows.map(IdempotencyKey::parse).transpose()?,
+        supersedes: extras.supersedes,
     }))
 }
 
@@ -319,6 +331,14 @@ impl From<ExtrasRejection> for Problem {
             ExtrasRejection::Root(rejection) => {
                 Problem::from(rejection).and("This concerns the message in the field \"thread\".")
             }
+            ExtrasRejection::Supersedes(rejection) => Problem::from(rejection)
+                .and("This concerns the message in the field \"supersedes\"."),
+            ExtrasRejection::TooManySuperseded => Problem::new(
+                TOO_MANY_JOBS,
+                format!(
+                    "A post can supersede {SUPERSEDED_JOBS_MAX} jobs that have started; nothing was written. Cancel some first."
+                ),
+            ),
             ExtrasRejection::RootIsReply => Problem::bad_request(
                 "The field \"thread\" names a reply. Threads do not nest: name the root of that reply's thread.",
             ),

@@ -68,13 +68,14 @@ impl Schedule<'_> {
     pub async fn add(&self, draft: Draft, deliver_at: u64) -> Result<ScheduledReceipt, Problem> {
         self.check_quota().await?;
         validate(&draft, deliver_at, now_ms())?;
-        if draft
-            .extras
-            .as_ref()
-            .is_some_and(|it| it.is_streaming || it.timestamp_ms.is_some() || it.mentions.is_some())
-        {
+        if draft.extras.as_ref().is_some_and(|it| {
+            it.is_streaming
+                || it.timestamp_ms.is_some()
+                || it.mentions.is_some()
+                || it.supersedes.is_some()
+        }) {
             return Err(Problem::bad_request(
-                "A message with \"deliver_at\" cannot have \"streaming\", \"timestamp\" or \"mentions\".",
+                "A message with \"deliver_at\" cannot have \"streaming\", \"timestamp\", \"mentions\" or \"supersedes\".",
             ));
         }
         let repeat = RetryAdvice::of_key(draft.key.as_ref());

@@ -49,6 +49,7 @@ restrictions! {
     RetentionLimit ["max_age_ms", "max_messages", "maxAgeMs", "maxMessages"] => USE_RETENTION,
     /// `server` or `channel`, which narrow the rights in a token. They restrict only grants, bans and members.
     Scope ["channel", "server"] => "The path selects the server and the channel.",
+    Supersedes ["supersedes"] => "It is a field of a user's new message.",
     Username ["username"] =>
         "It differs from the user of this request or socket, which the URL or the token selects.",
     Users ["users"] => USE_DIRECT,

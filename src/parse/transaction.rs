@@ -34,6 +34,7 @@ struct MessageFields {
     streaming: Option<bool>,
     timestamp: Option<u64>,
     follows: Option<String>,
+    supersedes: Option<u64>,
     mentions: Option<Vec<String>>,
     deliver_at: Option<u64>,
 }
@@ -143,6 +144,7 @@ impl MessageFields {
             is_streaming: self.streaming.unwrap_or(false),
             timestamp_ms: self.timestamp,
             follows: self.follows,
+            supersedes: self.supersedes,
             mentions: self.mentions.unwrap_or_default(),
         };
         let reply_to = self

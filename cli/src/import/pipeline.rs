@@ -76,6 +76,7 @@ async fn post_pending(channel: &Channel<'_>, plan: &mut Plan<'_>) -> Result<(), 
                 plan.exclusive_head = None;
                 continue;
             }
+            Some(400 | 410 | 501) if plan.forget_supersedes() => continue,
             Some(410) if error.is_trimmed() && plan.forget_root() => continue,
             Some(429) if !was_limited => {
                 note(&format!(

@@ -41,6 +41,8 @@ pub struct Plan<'a> {
     is_matched_by_time: bool,
     /// For each record, its message once that is in the channel or has expired.
     stored: Vec<Option<Stored>>,
+    /// The last record whose `supersedes` the destination has refused.
+    refused: Option<usize>,
 }
 
 /// The id of a message, and the seq that a reply in its thread names. Those of an expired one may be unknown.
@@ -48,6 +50,8 @@ pub struct Plan<'a> {
 struct Stored {
     id: Option<Uuid>,
     seq: Option<u64>,
+    /// The seq of the message itself, unless it has expired.
+    own_seq: Option<u64>,
 }
 
 impl<'a> Plan<'a> {
@@ -69,6 +73,7 @@ impl<'a> Plan<'a> {
             base: after.unwrap_or(0),
             is_matched_by_time: contents.is_matched_by_time,
             stored: vec![None; contents.records.len()],
+            refused: None,
         };
         check_after(plan.base, head)?;
         let mut messages = present::read(channel, plan.base, head).await?;
@@ -117,12 +122,30 @@ impl<'a> Plan<'a> {
         if let Some(root) = record.root {
             post.thread = self.stored[root]?.seq;
         }
+        if let Some(first) = self.first_superseded(index) {
+            post.supersedes = self.stored[first]?.own_seq;
+        }
         // Every run derives the same key, because a post of an interrupted run may still be in flight.
         let digest = HEXLOWER.encode(&Sha256::digest(&record.message)[..8]);
         // The export of a later period begins at index 0 again.
         let time = record.timestamp.filter(|_| self.is_matched_by_time);
         let key = format!("import-{}-{index}-{digest}", time.unwrap_or(self.base));
         Some(record.mark(channel.post_request(&key, &post)))
+    }
+
+    /// Returns the oldest record that a record supersedes. The one that it names may have expired.
+    fn first_superseded(&self, index: usize) -> Option<usize> {
+        let record = &self.records[index];
+        let first = record.supersedes.filter(|_| self.refused != Some(index))?;
+        let start = self.records[..index].partition_point(|it| it.seq < Some(first));
+        (start.max(self.expired)..index).find(|it| self.records[*it].username == record.username)
+    }
+
+    /// Makes the first pending record supersede nothing. Returns whether that changes its post.
+    pub fn forget_supersedes(&mut self) -> bool {
+        let had_target = self.first_superseded(self.pending[0]).is_some();
+        self.refused = Some(self.pending[0]);
+        had_target
     }
 
     /// Detaches the thread of the first pending record from its trimmed root, which a cluster below feature level 11
@@ -148,6 +171,9 @@ impl<'a> Plan<'a> {
         if record.root.is_some() && message.thread().is_none() {
             self.remarks.add(Remark::UnknownRoot, record.location);
         }
+        if record.supersedes.is_some() && message.field("supersedes").is_null() {
+            self.remarks.add(Remark::Supersedes, record.location);
+        }
         self.exclusive_head = self.exclusive_head.map(|_| message.seq);
     }
 
@@ -156,12 +182,16 @@ impl<'a> Plan<'a> {
         let record = &self.records[index];
         self.stored[index] = Some(Stored {
             id: Some(message.id),
+            own_seq: Some(message.seq),
             // Threads do not nest. An earlier import of a longer history may have put this root into one.
             seq: message.thread().or(Some(message.seq)),
         });
+        let parts = message.field("parts").as_array().map_or(0, Vec::len);
         if record.is_streamed() && message.is_streaming() {
             self.open_streams.push((record, message.seq));
-        } else if record.is_streamed() && message.message != record.message {
+        } else if record.is_streamed()
+            && (message.message != record.message || parts < record.parts.len())
+        {
             self.remarks.add(Remark::IncompleteText, record.location);
         }
         let counts = message.field("reactions").as_array();
@@ -192,7 +222,11 @@ impl<'a> Plan<'a> {
             // The import was the only writer, so these records had consecutive seqs.
             let is_known = start.is_some() && self.exclusive_head.is_some() && index >= too_old;
             let seq = is_known.then(|| messages[0].seq - (self.expired - index) as u64);
-            self.stored[index] = Some(Stored { id: None, seq });
+            self.stored[index] = Some(Stored {
+                id: None,
+                seq,
+                own_seq: None,
+            });
             self.remarks.add(Remark::Expired, record.location);
         }
     }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde_json::value::RawValue;
 
+use super::parts::Part;
 use super::report::Remarks;
 use crate::error::Error;
 use crate::http::Request;
@@ -25,11 +26,14 @@ pub struct Record {
     pub seq: Option<u64>,
     /// The `seq` in the file of the thread's root.
     pub thread: Option<u64>,
+    /// The `seq` in the file of the first message that this one replaces.
+    pub supersedes: Option<u64>,
     /// The index of the earlier record that `reply_to` names.
     pub parent: Option<usize>,
     /// The index of the earlier record that `thread` names.
     pub root: Option<usize>,
     pub data: Option<Box<RawValue>>,
+    pub parts: Vec<Part>,
     pub mentions: Vec<String>,
     /// Unix milliseconds, if the import keeps times.
     pub timestamp: Option<u64>,
@@ -51,7 +55,7 @@ pub struct Record {
 pub enum Form {
     #[default]
     Posted,
-    /// Posted empty and then appended to, because a post cannot hold its text.
+    /// Posted empty and then appended to, because a post cannot hold its text or its parts.
     Streamed,
     /// Streamed, and then stopped instead of ended.
     Interrupted,

@@ -50,7 +50,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("PUT C/members/{user}", "{}", ""),
     ("DELETE C/members/{user}", "{}", ""),
     ("PUT C/read", r#"{"seq":1}"#, ""),
-    ("POST C/messages", r#"{"message":"new"}"#, "username deliver_at follows If-Match:"),
+    ("POST C/messages", r#"{"message":"new"}"#, "username deliver_at follows supersedes If-Match:"),
     ("PATCH C/messages/{seq}", r#"{"message":"new"}"#, ""),
     ("DELETE C/messages/{seq}", "{}", ""),
     ("PUT C/messages/{seq}/reactions/{key}", "{}", ""),
@@ -118,8 +118,8 @@ const FRAMES: &[(&str, &str)] = &[
 const UNRESTRICTING: &str = "Accord-Import Idempotency-Key add allow_import api base began cluster_id data delete end entries groups id index \
     message name peer replicas reply_to seq set streaming text thread timestamp topic zone \
     Accord-Lease agent callers calls_per_user_per_day checkpoint description error kind lease_ms provider reply retry revision state \
-    system_prompt triggers until usage wait_ms attempts_max backoff_max_ms detail for_ms key retry_after_ms serial steps truncated \
-    delay_ms endpoint events_max from receipts types external_id code mentions muted marked_unread skip_unreadable";
+    system_prompt triggers until usage wait_ms attempts_max backoff_max_ms detail for_ms key reason retry_after_ms serial steps truncated \
+    delay_ms endpoint events_max from receipts types external_id code mentions muted marked_unread skip_unreadable part parts peek restart";
 /// The limits that only one route knows. Released programs may send these names to others, which ignore them.
 const OWN_LIMITS: [&str; 3] = ["expires_at", "uses_max", "former_users"];
 
@@ -133,7 +133,7 @@ fn restrictions() -> serde_json::Map<String, Value> {
         "dryRun": true, "deliverAt": 7, "deliver-at": 7, "maxAgeMs": 7, "maxMessages": 7,
         "quota": {"channels": 7_000}, "members_only": true, "membersOnly": true, "stored_bytes": 7, "write_bytes_per_second": 7,
         "If-Match": "\"99\"", "If-None-Match": "*", "If-Unmodified-Since": "Sat, 01 Jan 2000 00:00:00 GMT",
-        "Accord-Era": "another",
+        "Accord-Era": "another", "supersedes": 1,
     });
     serde_json::from_value(all).unwrap()
 }
@@ -331,6 +331,7 @@ fn every_route_applies_the_restrictions_that_it_lists() {
                 let is_applied = match cell {
                     "if" | "If-Match:" => answer.status == 412,
                     "follows" => answer.status == 409,
+                    "supersedes" => answer.text().contains("conversation with an agent"),
                     // A single node cannot make most changes.
                     "?dry_run" if answer.status >= 400 => !answer.text().contains("dry_run"),
                     "?dry_run" => {

@@ -9,11 +9,13 @@ mod eras;
 mod failover;
 mod failures;
 mod later;
+mod parts;
 mod replies;
 pub mod stage;
 mod steps;
 mod streamed;
 mod streaming;
+mod turns;
 pub mod workers;
 
 use accord_jepsen::agents::{Endpoint, Script};

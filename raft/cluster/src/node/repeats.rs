@@ -131,5 +131,6 @@ fn has_content(message: &Message, draft: &Draft) -> bool {
         && message.data().map(|data| data.as_str()) == extras.data
         && message.mentions() == extras.mentions
         && message.thread() == extras.thread
+        && message.turn().supersedes == extras.fields.supersedes.get()
         && message.reply_to == draft.reply_to.map(Uuid::into_bytes)
 }

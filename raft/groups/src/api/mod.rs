@@ -22,6 +22,8 @@ use accord_machine::NoRejection;
 use accord_machine::Operation;
 use accord_machine::Pos;
 use accord_machine::channel::Extras;
+use accord_machine::channel::PackedSeq;
+use accord_machine::channel::PostFields;
 use accord_machine::channel::Posted;
 use accord_machine::directory::RuleRejection;
 use accord_machine::names::IdempotencyKey;
@@ -190,6 +192,7 @@ pub struct DraftExtras {
     pub is_streaming: bool,
     pub timestamp_ms: Option<u64>,
     pub follows: Option<IdempotencyKey>,
+    pub supersedes: Option<u64>,
 }
 
 impl DraftExtras {
@@ -201,6 +204,9 @@ impl DraftExtras {
             is_streaming: self.is_streaming,
             timestamp_ms: self.timestamp_ms,
             follows: self.follows.as_ref().map(IdempotencyKey::as_str),
+            fields: PostFields {
+                supersedes: PackedSeq::new(self.supersedes),
+            },
         }
     }
 }

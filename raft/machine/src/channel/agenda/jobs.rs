@@ -225,6 +225,11 @@ impl Jobs {
         live.map(|(seq, row)| (*seq, row.clone())).collect()
     }
 
+    pub(in super::super) fn unfinished(&self) -> impl Iterator<Item = (u64, &JobRow)> {
+        let all = self.live.iter().chain(&self.paused);
+        all.map(|(_, seq)| (*seq, &self.rows[seq]))
+    }
+
     /// Returns the paused jobs in order of due time.
     pub(in super::super) fn paused(&self) -> impl Iterator<Item = (u64, &JobRow)> {
         self.paused.iter().map(|(_, seq)| (*seq, &self.rows[seq]))
@@ -232,11 +237,7 @@ impl Jobs {
 
     /// Returns the id of the unfinished job whose streamed reply is the message `seq`.
     pub(in super::super) fn answered_by(&self, seq: u64) -> Option<[u8; 16]> {
-        let mut all = self
-            .live
-            .iter()
-            .chain(&self.paused)
-            .map(|(_, seq)| &self.rows[seq]);
+        let mut all = self.unfinished().map(|(_, row)| row);
         let found = all.find(|row| {
             row.work
                 .as_ref()

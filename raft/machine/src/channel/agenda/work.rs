@@ -87,6 +87,10 @@ optional_fields! {
         [level STEPS_LEVEL, tag 6] has_just_resumed: bool,
         /// Whether a webhook's requests have the command's revision. The first attempt decides, because retries repeat it.
         [level STEPS_LEVEL, tag 7] sends_revision: bool,
+        /// The `seq` of the last wait's question, even after it has closed.
+        [level STEPS_LEVEL, tag 8] asked: Option<u64>,
+        /// The `seq` of the newest reply to any question. Unlike the input, it outlasts the next wait.
+        [level STEPS_LEVEL, tag 9] last_reply: Option<u64>,
     }
 }
 
@@ -195,6 +199,11 @@ impl Work {
     #[must_use]
     pub fn keeps_text_on_release(&self, checkpoint: Option<&str>) -> bool {
         self.fields.has_just_resumed && checkpoint.is_none()
+    }
+
+    /// Records the open question before it closes, in case it was asked below feature level 12.
+    pub(in super::super) fn remember_question(&mut self) {
+        self.fields.asked = self.question.map(|it| it.seq).or(self.fields.asked);
     }
 
     pub(in super::super) fn first_outcome(&self, fingerprint: &[u8; 16]) -> Option<Outcome> {

@@ -10,11 +10,13 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::change::or_reject;
-use super::{ChangeRejection, ChannelOp, Content, Deliver, Post, PostCall, Schedule, State};
+use super::{
+    ChangeRejection, ChannelOp, Content, Deliver, PackedSeq, Post, PostCall, Schedule, State,
+};
 use crate::channel::message_row::{MessageRow, Stream};
 use crate::channel::{mentions, threads, window};
-use crate::directory::CHANGES_LEVEL;
-use crate::{ApplyResult, MachineError, Operation, ToCommand, codec};
+use crate::directory::{CHANGES_LEVEL, STEPS_LEVEL};
+use crate::{ApplyResult, MachineError, Operation, ToCommand, codec, optional_fields};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Extras<'a> {
@@ -29,12 +31,22 @@ pub struct Extras<'a> {
     pub timestamp_ms: Option<u64>,
     /// Rejects the message unless the same user's post with this idempotency key is stored.
     pub follows: Option<&'a str>,
+    pub fields: PostFields,
+}
+
+optional_fields! {
+    #[derive(Copy)]
+    pub struct PostFields {
+        /// The first of the author's messages that this one replaces. The proposer must not schedule the message.
+        [level STEPS_LEVEL, tag 1] supersedes: PackedSeq,
+    }
 }
 
 impl Encode for Extras<'_> {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         codec::encode_added(self.mentions.as_ref(), self.data.as_ref(), encoder)?;
         (
+            self.fields,
             self.thread,
             self.is_streaming,
             self.timestamp_ms,
@@ -49,7 +61,8 @@ impl<'de: 'a, 'a, C> BorrowDecode<'de, C> for Extras<'a> {
         decoder: &mut D,
     ) -> Result<Self, DecodeError> {
         let (mentions, data) = codec::decode_added(decoder, <&str>::borrow_decode)?;
-        let (thread, is_streaming, timestamp_ms, follows) = BorrowDecode::borrow_decode(decoder)?;
+        let (fields, thread, is_streaming, timestamp_ms, follows) =
+            BorrowDecode::borrow_decode(decoder)?;
         Ok(Extras {
             mentions,
             data,
@@ -57,6 +70,7 @@ impl<'de: 'a, 'a, C> BorrowDecode<'de, C> for Extras<'a> {
             is_streaming,
             timestamp_ms,
             follows,
+            fields,
         })
     }
 }
@@ -81,6 +95,10 @@ pub enum ExtrasRejection {
     TooManyStreams,
     #[error("the timestamp must be between {earliest_ms} and {latest_ms}")]
     Timestamp { earliest_ms: u64, latest_ms: u64 },
+    #[error("the superseded message: {0}")]
+    Supersedes(ChangeRejection),
+    #[error("the post would cancel too many jobs")]
+    TooManySuperseded,
 }
 
 impl<O: Operation> Operation for Extended<'_, O>

@@ -78,6 +78,7 @@ impl ChannelOp for Reply<'_> {
             extras: Extras::default(),
             was_scheduled: false,
             marks: Marks::default(),
+            question: None,
         })
     }
 

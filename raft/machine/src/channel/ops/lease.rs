@@ -13,6 +13,7 @@ use crate::channel::agenda::{
     DUE_IMMEDIATELY, JobRow, LEASE_MS_MAX, LeaseFields, LeaseHash, Stage, Terms, Work,
 };
 use crate::directory::WORK_LEVEL;
+use crate::directory::tasks::Fence;
 use crate::{ApplyResult, MachineError, Operation};
 
 /// Starts the next attempt at a job, or continues its attempt after a wait. Repeating it changes nothing.
@@ -60,6 +61,9 @@ impl ChannelOp for ClaimLease {
         let has_era = self.fields.era.is_some();
         work.fields.has_just_resumed = has_era && row.stage == Stage::Paused;
         work.fields.sends_revision |= has_era && row.attempt == 0 && work.claims == 0;
+        if has_era {
+            work.remember_question();
+        }
         let mut is_streamed = work.terms.is_streamed;
         if row.stage == Stage::Paused {
             let appends = &mut work.appends;
@@ -137,7 +141,12 @@ impl State<'_, '_> {
         if let Some((seq, mut row)) = newest.map(|(_, seq, row)| (seq, row.clone()))
             && let Some(work) = &mut row.work
         {
+            // Only a command of feature level 12 has a fence.
+            if call.is_some_and(|it| it.fence != Fence::NONE) {
+                work.remember_question();
+            }
             (work.question, work.input) = (None, Some(self.head.seq));
+            work.fields.last_reply = work.fields.era.and(work.input);
             row.due_ms = DUE_IMMEDIATELY;
             self.agenda.jobs.set(self.rows, seq, row);
             return true;

@@ -100,6 +100,7 @@ impl ChannelOp for Post<'_> {
             extras: Extras::default(),
             was_scheduled: false,
             marks: Marks::default(),
+            question: None,
         })
     }
 
@@ -158,6 +159,12 @@ impl Post<'_> {
         if let Err(rejection) = state.check_extras(self.username, extras)? {
             return Ok(Err(PostRejection::Extras(rejection)));
         }
+        let supersedes = extras.fields.supersedes.get();
+        if let Some(first) = supersedes
+            && let Err(rejection) = state.supersede(self.username, first)?
+        {
+            return Ok(Err(PostRejection::Extras(rejection)));
+        }
         let posted = state.add_message(self.id);
         state.add_extras(self.username, self.body, extras)?;
         if let Some(slot) = slot {
@@ -168,6 +175,7 @@ impl Post<'_> {
             && (call.is_none() || !self.body.starts_with('/'))
             && !extras.is_streaming
             && extras.timestamp_ms.is_none()
+            && supersedes.is_none()
             && state.answer_question(self, extras.thread, call);
         if let Some(call) = call.filter(|_| !is_input) {
             state

@@ -203,6 +203,7 @@ impl ChannelOp for Deliver<'_> {
             extras: Extras::default(),
             was_scheduled: true,
             marks: Marks::default(),
+            question: None,
         })
     }
 
