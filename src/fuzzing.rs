@@ -6,6 +6,7 @@ use crate::access::token;
 use crate::access::token::key::Key;
 use crate::agents::delta::Delta;
 use crate::agents::openai;
+use crate::agents::partial::Partial;
 use crate::agents::webhook::stream;
 use crate::config::Config;
 use crate::config::Overrides;
@@ -118,16 +119,15 @@ pub fn agent_answer(bytes: &[u8]) {
     let Some((first, bytes)) = bytes.split_first() else {
         return;
     };
-    let whole = openai::said(bytes, bytes.len(), BYTES_MAX);
-    let in_pieces = openai::said(bytes, usize::from(*first), BYTES_MAX);
-    assert_eq!(whole, in_pieces, "the result depends on chunk boundaries");
-    assert!(
-        whole.1.len() <= BYTES_MAX,
-        "the reply exceeds the size limit"
-    );
-    for format in [stream::Format::Text, stream::Format::Events] {
-        let read = |at_a_time| stream::read_all(format, bytes, at_a_time);
-        assert_eq!(read(bytes.len()), read(usize::from(*first)));
+    for partial in [Partial::new, Partial::with_parts] {
+        let whole = openai::said(bytes, bytes.len(), partial(BYTES_MAX));
+        let in_pieces = openai::said(bytes, usize::from(*first), partial(BYTES_MAX));
+        assert_eq!(whole, in_pieces, "the result depends on chunk boundaries");
+        assert!(whole.1.text.len() <= BYTES_MAX, "the reply is too long");
+        for format in [stream::Format::Text, stream::Format::Events] {
+            let read = |at_a_time| stream::read_all(format, bytes, at_a_time, partial(BYTES_MAX));
+            assert_eq!(read(bytes.len()), read(usize::from(*first)));
+        }
     }
     // Nodes also parse each other's deltas of the response.
     let _ = Delta::parse(bytes);

@@ -36,10 +36,12 @@ use accord_raft::Node;
 use accord_raft::Route;
 use accord_raft::WriteError;
 use accord_raft::machine::channel::STREAM_BYTES_MAX;
+use accord_raft::machine::directory::STEPS_LEVEL;
 use accord_raft::machine::directory::WORK_LEVEL;
 use accord_raft::names::MessageBody;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -69,6 +71,7 @@ use verdict::Verdict;
 
 mod leased;
 mod reach;
+mod stop;
 mod unleased;
 mod verdict;
 
@@ -101,6 +104,7 @@ struct Shared {
     node: OnceLock<Node>,
     runtime: Handle,
     state: Mutex<Jobs>,
+    stopping: watch::Sender<bool>,
     /// The PRNG state for jitter.
     random: AtomicU64,
 }
@@ -262,6 +266,7 @@ impl Executor {
                     tasks: HashMap::new(),
                     is_starting: false,
                 }),
+                stopping: watch::Sender::new(false),
                 random: AtomicU64::new(Uuid::now_v7().as_u128() as u64),
             }),
         }
@@ -372,7 +377,7 @@ impl Shared {
     /// immediately, which takes the lock to free its slot. A concurrent or reentrant call returns at once and
     /// leaves the work to the first caller.
     fn start_waiting(self: &Arc<Self>) {
-        let Some(node) = self.node.get() else {
+        let Some(node) = self.node.get().filter(|_| !*self.stopping.borrow()) else {
             return;
         };
         if std::mem::replace(&mut self.state().is_starting, true) {
@@ -463,6 +468,10 @@ impl Shared {
                 });
             }
         };
+        let mut stopping = self.watch_stop(node, job_task);
+        if *self.stopping.borrow() {
+            return RunResult::Abandoned;
+        }
         let held = match self
             .claim(node, channel, job_task, agent, defined.as_ref())
             .await
@@ -492,7 +501,12 @@ impl Shared {
                     writer.as_mut(),
                     &mut stream,
                 );
-                Box::pin(asking).await
+                let watched = stopping.as_mut().zip(held.as_ref());
+                let releasing = self.release_on_stop(node, channel, job_task.job, watched);
+                tokio::select! {
+                    result = Box::pin(asking) => result,
+                    Some(()) = Box::pin(releasing) => Err(Unfinished::Lost(WriteError::Stopping.into())),
+                }
             }
         };
         let (end, settled) = match result {
@@ -616,11 +630,12 @@ impl Shared {
     ) -> Result<End, Unfinished> {
         let streaming = writer.as_deref_mut().filter(|writer| writer.is_streamed());
         let is_streamed = streaming.is_some();
-        let partial = Partial::new(if is_streamed {
-            STREAM_BYTES_MAX as usize
-        } else {
-            self.message_bytes_max
-        });
+        let has_parts = context.config.has_parts && context.node.feature_level() >= STEPS_LEVEL;
+        let partial = match (is_streamed, has_parts) {
+            (true, true) => Partial::with_parts(STREAM_BYTES_MAX as usize),
+            (true, false) => Partial::new(STREAM_BYTES_MAX as usize),
+            (false, _) => Partial::new(self.message_bytes_max),
+        };
         let asking = agent.attempt(context, job_task.id(), link, &partial);
         let attachments = match streaming {
             Some(writer) => Box::pin(writer.stream(&partial, asking)).await?,
@@ -633,6 +648,7 @@ impl Shared {
             writer.hand_over().await.map_err(Unfinished::Lost)?;
             return Ok(End::Accepted);
         }
+        let has_only_parts = partial.is_blank() && partial.has_result_part();
         let answer = Answer {
             usage: partial.usage(),
             is_truncated: partial.is_full(),
@@ -641,7 +657,10 @@ impl Shared {
             transaction: attachments.transaction,
         };
         let empty = || Failure::new(FailureKind::Garbage, "the answer was empty");
-        let body = MessageBody::parse(answer.text.as_str(), usize::MAX).map_err(|_| empty())?;
+        let body = MessageBody::parse(answer.text.as_str(), usize::MAX).ok();
+        if body.is_none() && !has_only_parts {
+            return Err(empty().into());
+        }
         let text_bytes = if is_streamed { 0 } else { answer.text.len() };
         if text_bytes + answer.data.as_ref().map_or(0, String::len) > self.message_bytes_max {
             let detail = format!(
@@ -654,7 +673,7 @@ impl Shared {
         match writer {
             Some(writer) => writer.complete(&answer).await?,
             None => {
-                self.reply_without_lease(context, job_task, body, answer)
+                self.reply_without_lease(context, job_task, body.ok_or_else(empty)?, answer)
                     .await?
             }
         }

@@ -1,15 +1,25 @@
-//! Buffers the output of one attempt, splits it into deltas, and produces the final reply.
+//! Buffers the output of one attempt, splits it into deltas or appends, and produces the final reply.
 //!
 //! Invariants:
 //! - The text never exceeds the message size limit.
 //! - Concatenating the deltas yields the text, unless sent text was retracted. No delta follows such a retraction.
 //! - A delta's text is at most [`DELTA_BYTES_MAX`] bytes as JSON, so that it fits in one event.
+//! - Parts give way to text if both do not fit.
+
+pub mod fields;
+pub mod parts;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod stored;
 
 use std::sync::Mutex;
 use std::sync::MutexGuard;
 
+use accord_common::part::ValidPart;
 use accord_raft::machine::channel::Usage;
 use tokio::sync::Notify;
+
+use fields::prefix;
+use parts::Parts;
 
 /// The maximum JSON-encoded size of a delta's text. It keeps the whole frame below the size limit for
 /// ephemeral events.
@@ -18,6 +28,10 @@ pub const DELTA_BYTES_MAX: usize = 2_048;
 const TOO_LONG_MARK: &str = " …";
 /// The suffix of a reply whose generation stopped early. It warns that essential content may be missing.
 pub const CUT_OFF_MARK: &str = " … (cut off)";
+/// The room that a reply with parts keeps for a suffix, and for the part that says that others are missing.
+const MARKS_BYTES: usize = 128;
+/// How often a reply is written again before its end. A further retraction waits, which keeps the cost linear.
+const LIVE_RESTARTS_MAX: u32 = 8;
 
 /// The output of an attempt so far.
 #[derive(Debug)]
@@ -33,7 +47,11 @@ struct Output {
     /// The number of bytes already sent to readers. `taken_units` is the deltas' length in UTF-16 code units.
     taken: usize,
     taken_units: u64,
-    is_sent_text_retracted: bool,
+    /// Whether sent text or a sent part was removed.
+    is_retracted: bool,
+    /// `None` if the reply has only text.
+    parts: Option<Box<Parts>>,
+    restarts_left: u32,
     /// The suffix to append if the text was truncated.
     mark: Option<&'static str>,
     usage: Option<Usage>,
@@ -47,6 +65,15 @@ pub struct Piece {
     pub text: String,
 }
 
+/// The next write to a streamed reply. Its fields apply in this order.
+#[derive(Debug, Default)]
+pub struct Append {
+    /// Whether to remove the reply's text and parts.
+    pub restarts: bool,
+    pub text: String,
+    pub part: Option<ValidPart>,
+}
+
 impl Partial {
     /// Creates a buffer for a reply of at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Partial {
@@ -55,6 +82,50 @@ impl Partial {
             more: Notify::new(),
             bytes_max,
         }
+    }
+
+    /// Creates a buffer for a streamed reply whose text and parts have at most `bytes_max` bytes.
+    pub fn with_parts(bytes_max: usize) -> Partial {
+        Partial {
+            text: Mutex::new(Output {
+                parts: Some(Box::default()),
+                restarts_left: LIVE_RESTARTS_MAX,
+                ..Output::default()
+            }),
+            ..Partial::new(bytes_max.saturating_sub(MARKS_BYTES))
+        }
+    }
+
+    pub fn takes_parts(&self) -> bool {
+        self.output().parts.is_some()
+    }
+
+    /// Runs `change` if the reply takes parts. New ones follow the text so far.
+    pub fn change_parts<T>(&self, change: impl FnOnce(&mut Parts) -> T) -> Option<T> {
+        let mut output = self.output();
+        let place = output.text.len();
+        let parts = output.parts.as_deref_mut()?;
+        parts.place = place;
+        let result = change(parts);
+        output.make_room(self.bytes_max);
+        self.more.notify_one();
+        Some(result)
+    }
+
+    /// Completes the parts. Returns true if the reply needs a last [`Partial::take_appends`].
+    pub fn end_parts(&self) -> bool {
+        self.change_parts(Parts::end_all_reasoning);
+        let mut output = self.output();
+        output.restarts_left = 1;
+        (output.parts.as_ref()).is_some_and(|parts| parts.bytes() > 0 || output.is_retracted)
+    }
+
+    /// Returns true if the reply has a tool call or data, and so needs no text.
+    pub fn has_result_part(&self) -> bool {
+        self.output()
+            .parts
+            .as_deref()
+            .is_some_and(Parts::has_result)
     }
 
     /// Appends agent output. Text beyond the size limit is discarded.
@@ -66,11 +137,12 @@ impl Partial {
         let free_bytes = self
             .bytes_max
             .saturating_sub(TOO_LONG_MARK.len() + output.text.len());
-        let end = floor_char_boundary(text, free_bytes);
+        let end = prefix(text, free_bytes).len();
         if output.mark.is_none() {
             output.text.push_str(&text[..end]);
             output.mark = (end < text.len()).then_some(TOO_LONG_MARK);
         }
+        output.make_room(self.bytes_max);
         drop(output);
         self.more.notify_one();
     }
@@ -80,16 +152,19 @@ impl Partial {
         self.output().text.len()
     }
 
-    /// Removes the text that was pushed since [`Partial::bytes`] returned `bytes`.
+    /// Removes the text that was pushed since [`Partial::bytes`] returned `bytes`, and the current step's parts.
     pub fn retract_to(&self, bytes: usize) {
         let mut output = self.output();
         output.text.truncate(bytes);
-        output.is_sent_text_retracted |= bytes < output.taken;
+        let was_part_sent = output.parts.as_deref_mut().is_some_and(Parts::retract_step);
+        output.is_retracted |= was_part_sent || bytes < output.taken;
+        output.make_room(self.bytes_max);
+        self.more.notify_one();
     }
 
     /// Returns true if the final reply must replace the text that readers have.
     pub fn is_sent_text_retracted(&self) -> bool {
-        self.output().is_sent_text_retracted
+        self.output().is_retracted
     }
 
     /// Returns true if further output would be discarded.
@@ -135,12 +210,36 @@ impl Partial {
         Some(piece)
     }
 
-    /// Takes all unsent text, for a reply that has appends instead of deltas.
-    pub fn take_all(&self) -> String {
-        let mut output = self.output();
-        let text = output.unsent().to_owned();
-        output.taken += text.len();
-        text
+    /// Takes all that is unsent, for a reply that has appends instead of deltas.
+    pub fn take_appends(&self) -> Vec<Append> {
+        let output = &mut *self.output();
+        let mut restarts = output.is_retracted;
+        if restarts {
+            if output.parts.is_none() || output.restarts_left == 0 {
+                return Vec::new();
+            }
+            output.restarts_left -= 1;
+            (output.taken, output.is_retracted) = (0, false);
+        }
+        let parts = output.parts.as_mut().map(|parts| parts.take(restarts));
+        let parts = parts
+            .into_iter()
+            .flatten()
+            .map(|(place, part)| (place, Some(part)));
+        let mut appends = Vec::new();
+        for (place, part) in parts.chain([(output.text.len(), None)]) {
+            let text = output.text[output.taken..place.max(output.taken)].to_owned();
+            output.taken += text.len();
+            if restarts || part.is_some() || !text.is_empty() {
+                appends.push(Append {
+                    restarts,
+                    text,
+                    part,
+                });
+                restarts = false;
+            }
+        }
+        appends
     }
 
     pub fn set_usage(&self, usage: Usage) {
@@ -171,8 +270,16 @@ impl Partial {
 }
 
 impl Output {
+    fn make_room(&mut self, bytes_max: usize) {
+        if let Some(parts) = &mut self.parts
+            && self.text.len() + parts.bytes() > bytes_max
+        {
+            self.is_retracted |= parts.evict();
+        }
+    }
+
     fn unsent(&self) -> &str {
-        match self.is_sent_text_retracted {
+        match self.is_retracted {
             true => "",
             false => &self.text[self.taken..],
         }
@@ -196,16 +303,10 @@ fn json_bytes(character: char) -> usize {
     }
 }
 
-fn floor_char_boundary(text: &str, most: usize) -> usize {
-    let mut end = most.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    end
-}
-
 #[cfg(test)]
 mod tests {
+    use super::fields::Fields;
+    use super::stored::Stored;
     use super::*;
     use proptest::prelude::*;
 
@@ -248,15 +349,77 @@ mod tests {
     fn only_a_retraction_of_sent_text_ends_the_deltas() {
         let partial = Partial::new(100);
         partial.push("a");
-        assert_eq!(partial.take_all(), "a");
+        assert_eq!(partial.take_appends()[0].text, "a");
         partial.push("unsent");
         partial.retract_to(1);
         partial.push("b");
-        assert_eq!(partial.take_all(), "b");
+        assert_eq!(partial.take_appends()[0].text, "b");
         partial.retract_to(1);
         partial.push("🦀");
-        assert_eq!((partial.take(), partial.take_all()), (None, String::new()));
+        assert!(partial.take().is_none() && partial.take_appends().is_empty());
         assert_eq!(partial.into_text(), "a🦀");
+    }
+
+    #[test]
+    fn long_reasoning_is_live_and_no_append_repeats_much_of_it() {
+        let (partial, mut stored) = (Partial::with_parts(1 << 20), Stored::default());
+        for _ in 0..1_000 {
+            partial.change_parts(|parts| parts.add_reasoning("r", "a thought "));
+            assert!((1..1_300).contains(&stored.follow(&partial)));
+        }
+        let burst = "\u{1}".repeat(20_000);
+        partial.change_parts(|parts| parts.add_reasoning("r", &burst));
+        assert!(!partial.has_result_part());
+        let (story, mut joined) = (stored.finish(partial).story(), String::new());
+        for part in story.as_array().unwrap() {
+            assert_eq!(part["continues"].is_null(), joined.is_empty());
+            assert_eq!(part["state"], "done");
+            joined += part["text"].as_str().unwrap();
+        }
+        assert_eq!(joined, "a thought ".repeat(1_000) + &burst);
+    }
+
+    #[test]
+    fn parts_never_displace_text() {
+        for (count, part_bytes, text_bytes, kept) in [
+            (5_000, 1, 1, 1_024..1_025),
+            (1_000, 2_000, 200_000, 600..800),
+            (3, 60_000, 1_000_000, 0..1),
+        ] {
+            let (partial, mut stored) = (Partial::with_parts(1 << 20), Stored::default());
+            for _ in 0..count {
+                let part = Fields::of_type("data-a").with("data", "x".repeat(part_bytes));
+                partial.change_parts(|parts| parts.add(None, part));
+            }
+            stored.follow(&partial);
+            partial.push(&"x".repeat(text_bytes));
+            let mut stored = stored.finish(partial);
+            assert_eq!(stored.text.len(), text_bytes);
+            assert!(
+                stored
+                    .parts
+                    .pop()
+                    .unwrap()
+                    .1
+                    .json
+                    .contains("data-truncated")
+            );
+            assert!(kept.contains(&stored.parts.len()), "{}", stored.parts.len());
+        }
+    }
+
+    #[test]
+    fn many_retractions_write_the_reply_a_bounded_number_of_times() {
+        let (partial, mut stored) = (Partial::with_parts(1 << 20), Stored::default());
+        partial.push("kept");
+        let mut writes = 0;
+        for _ in 0..50 {
+            partial.change_parts(|parts| parts.add_reasoning("r", "wrong"));
+            writes += u32::from(stored.follow(&partial) > 0);
+            partial.retract_to(4);
+        }
+        assert_eq!(writes, 1 + LIVE_RESTARTS_MAX);
+        assert_eq!(stored.finish(partial).story(), serde_json::json!(["kept"]));
     }
 
     proptest! {

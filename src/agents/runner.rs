@@ -231,15 +231,7 @@ impl AttemptContext<'_> {
             return Ok(Progress::default());
         };
         let (checkpoint, work) = (held.detail.checkpoint.clone(), &held.detail.work);
-        let input = match work.input {
-            Some(seq) => {
-                Excerpt::read(self, held.lease.seq(), 0)
-                    .await?
-                    .read_line(self, seq)
-                    .await?
-            }
-            None => None,
-        };
+        let (question, input) = Box::pin(Excerpt::read_exchange(self, held)).await?;
         let (steps, memory) = Box::pin(steps::read(self.node, held)).await?;
         let mut checkpoint = checkpoint.and_then(|json| RawValue::from_string(json).ok());
         if !reads_steps && !steps.is_empty() {
@@ -251,6 +243,7 @@ impl AttemptContext<'_> {
             steps,
             _memory: memory,
             key: work.fields.key.clone(),
+            question,
             input,
         })
     }

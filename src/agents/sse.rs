@@ -1,14 +1,14 @@
 //! An incremental parser for server-sent events. No I/O.
 //!
 //! The parser returns only the data of each event, which is all that chat completion streams use. It skips
-//! event names, ids and retry times. Lines end with CR, LF or CRLF, and a CRLF may span two chunks.
+//! ids, retry times and all names but `error`. Lines end with CR, LF or CRLF, and a CRLF may span two chunks.
 //!
 //! Invariants:
 //! - The output does not depend on how the input is split into chunks.
 //! - Lines and events have a size limit. Exceeding it is an error.
 
-/// The maximum size of a line, and of an event's data.
-pub const EVENT_BYTES_MAX: usize = 256 << 10;
+/// The maximum size of a line, and of an event's data. One event may hold the whole reply.
+pub const EVENT_BYTES_MAX: usize = 2 << 20;
 
 /// The parser state for one event stream.
 #[derive(Debug, Default)]
@@ -17,6 +17,7 @@ pub struct Parser {
     data: Vec<u8>,
     /// Whether the current event has a `data` line, even an empty one.
     has_data: bool,
+    is_error: bool,
     /// Whether the last byte was a CR, in which case a following LF belongs to the same line ending.
     after_cr: bool,
     /// Whether the first line has been read. Only that line may start with a byte order mark.
@@ -63,10 +64,11 @@ impl Parser {
             }
             self.data.extend_from_slice(value);
             self.has_data = true;
+        } else if let Some(name) = field(line, b"event") {
+            self.is_error = name == b"error";
         } else if let Some(value) = field(line, b"error") {
             // Older versions of llama.cpp send this field and then `[DONE]`. Newer ones send this event.
-            let error = String::from_utf8_lossy(value);
-            events.push(format!("{{\"error\":{error}}}"));
+            events.push(error_event(&String::from_utf8_lossy(value)));
         }
         self.line.clear();
         Ok(())
@@ -74,12 +76,19 @@ impl Parser {
 
     /// Emits the current event, unless it has no data.
     fn end_event(&mut self, events: &mut Vec<String>) -> Result<(), ParseError> {
+        let is_error = std::mem::take(&mut self.is_error);
         if std::mem::take(&mut self.has_data) {
             let data = std::mem::take(&mut self.data);
-            events.push(String::from_utf8(data).map_err(|_| ParseError::NotUtf8)?);
+            let data = String::from_utf8(data).map_err(|_| ParseError::NotUtf8)?;
+            events.push(if is_error { error_event(&data) } else { data });
         }
         Ok(())
     }
+}
+
+/// Returns an event that is an error both in a chat completion and in a UI message stream.
+fn error_event(json: &str) -> String {
+    format!(r#"{{"type":"error","error":{json}}}"#)
 }
 
 /// Returns the line's value if its field name is `name`.

@@ -77,6 +77,7 @@ pub struct AgentSection {
     pub state: Option<bool>,
     pub serial: Option<bool>,
     pub reply: Option<String>,
+    pub parts: Option<bool>,
     pub triggers: Option<Vec<String>>,
     pub shared: Option<bool>,
     pub lease_ms: Option<u64>,
@@ -94,6 +95,8 @@ pub struct AgentConfig {
     pub concurrency: usize,
     /// Whether the reply is a streamed message.
     pub is_streamed: bool,
+    /// Whether a model's or webhook's reasoning, tool calls and sources become parts of the reply.
+    pub has_parts: bool,
     pub triggers: Triggers,
     /// Whether the agents of servers may use this one's model.
     pub is_shared: bool,
@@ -340,9 +343,15 @@ fn check(section: AgentSection) -> Result<AgentConfig, ConfigError> {
         AgentKind::Webhook(_) => WEBHOOK_LEASE_MS,
         _ => WORKER_LEASE_MS,
     };
+    let is_streamed =
+        parse_reply(section.reply.as_deref()).map_err(|it| keys.invalid("reply", it))?;
+    let has_parts = section.parts.unwrap_or(false);
+    if has_parts && !is_streamed {
+        return Err(keys.invalid("parts", "needs reply = \"stream\""));
+    }
     Ok(AgentConfig {
-        is_streamed: parse_reply(section.reply.as_deref())
-            .map_err(|it| keys.invalid("reply", it))?,
+        is_streamed,
+        has_parts,
         triggers: parse_triggers(section.triggers.as_deref())
             .map_err(|it| keys.invalid("triggers", it))?,
         is_shared: section.shared.unwrap_or(false),
@@ -619,6 +628,7 @@ const EXTERNAL_KEYS: &[KeyGiven] = &[
 
 /// Keys of the kinds that a node calls.
 const HTTP_KEYS: &[KeyGiven] = &[
+    ("parts", |s| s.parts.is_some()),
     ("proxy", |s| s.proxy.is_some()),
     ("timeout_ms", |s| s.timeout_ms.is_some()),
     ("connect_timeout_ms", |s| s.connect_timeout_ms.is_some()),
@@ -860,6 +870,12 @@ backoff_ms = 500
             &format!("{ASK}url = \"http://a/\"\n"),
             "url does not apply to kind \"openai\"",
         );
+    }
+
+    #[test]
+    fn parts_need_a_streamed_reply_of_a_model_or_webhook() {
+        refused(&format!("{HOOK}parts = true\n"), "parts needs reply");
+        refused(&format!("{BUILTIN}parts = true\n"), "parts does not apply");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use accord_common::part::ValidPart;
 use accord_raft::ActError;
 use accord_raft::AttemptResult;
 use accord_raft::ExecuteError;
@@ -18,7 +19,9 @@ use tokio::sync::Notify;
 
 use super::WriteKind;
 use super::retry_write;
+use crate::agents::partial::Append;
 use crate::agents::partial::Partial;
+use crate::agents::partial::fields::prefix;
 use crate::agents::retry::Failure;
 use crate::agents::retry::FailureKind;
 use crate::agents::state::ProposedTransaction;
@@ -94,13 +97,16 @@ impl<'a> Writer<'a> {
                     () = partial.changed() => {}
                 }
                 let next = tokio::time::Instant::now() + APPEND_INTERVAL;
-                self.append(&partial.take_all()).await?;
+                self.flush(partial).await?;
                 if tokio::time::timeout_at(next, done.notified()).await.is_ok() {
                     return Ok(());
                 }
             }
         };
         let (result, ()) = tokio::try_join!(ask, write)?;
+        if result.is_ok() && partial.end_parts() {
+            self.flush(partial).await?;
+        }
         self.is_retracted = partial.is_sent_text_retracted();
         result.map_err(Unfinished::Failed)
     }
@@ -112,9 +118,14 @@ impl<'a> Writer<'a> {
             return Err(Failure::new(FailureKind::Cut, detail).into());
         }
         let is_whole =
-            self.is_retracted || self.bytes == 0 && answer.text.len() <= self.append_bytes_max;
+            self.is_retracted || self.appends == 0 && answer.text.len() <= self.append_bytes_max;
         if !is_whole {
-            self.append(&answer.text[self.bytes..]).await?;
+            let text = answer.text[self.bytes..].to_owned();
+            self.append(Append {
+                text,
+                ..Append::default()
+            })
+            .await?;
         }
         let proposed = answer.transaction.as_ref();
         let action = JobAction::Complete {
@@ -177,14 +188,31 @@ impl<'a> Writer<'a> {
         self.act(action).await.map_err(job_error)
     }
 
-    async fn append(&mut self, mut rest: &str) -> Result<(), Unfinished> {
-        while !rest.is_empty() {
-            let fits = |end: &usize| rest.is_char_boundary(*end);
-            let end = (0..=rest.len().min(self.append_bytes_max)).rfind(fits);
-            let (text, later) = rest.split_at(end.unwrap_or(0));
-            let index = self.appends;
-            self.act(JobAction::Append { index, text }).await?;
-            (self.appends, self.bytes, rest) = (index + 1, self.bytes + text.len(), later);
+    async fn flush(&mut self, partial: &Partial) -> Result<(), Unfinished> {
+        for append in partial.take_appends() {
+            self.append(append).await?;
+        }
+        Ok(())
+    }
+
+    /// Splits long text into several commands, of which the first has the restart and the last the part.
+    async fn append(&mut self, mut append: Append) -> Result<(), Unfinished> {
+        let mut rest = append.text.as_str();
+        if append.restarts {
+            self.bytes = 0;
+        }
+        while append.restarts || append.part.is_some() || !rest.is_empty() {
+            let (index, text) = (self.appends, prefix(rest, self.append_bytes_max));
+            rest = &rest[text.len()..];
+            let part = append.part.take_if(|_| rest.is_empty());
+            let fields = ActFields {
+                restarts: std::mem::take(&mut append.restarts),
+                part: part.as_ref().map(ValidPart::borrowed),
+                ..ActFields::default()
+            };
+            self.act_with(JobAction::Append { index, text }, fields)
+                .await?;
+            (self.appends, self.bytes) = (index + 1, self.bytes + text.len());
         }
         Ok(())
     }

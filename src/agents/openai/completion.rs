@@ -29,6 +29,9 @@ struct Completion {
     choices: Option<Vec<Choice>>,
     error: Option<Value>,
     usage: Option<Value>,
+    /// Has an `error` if Groq stops a stream early.
+    #[serde(default)]
+    x_groq: Value,
 }
 
 #[derive(Debug, Deserialize)]
@@ -56,6 +59,9 @@ pub fn parse_chunk(json: &[u8]) -> Result<Chunk, Failure> {
         .map_err(|_| garbage("the model's response is not a chat completion"))?;
     if response.error.is_some() || response.object.is_some_and(|it| it == "error") {
         return Err(reported_error(json));
+    }
+    if let Some(error) = response.x_groq.get("error").filter(|it| !it.is_null()) {
+        return Err(reported_error(error.to_string().as_bytes()));
     }
     let usage = response.usage.as_ref().and_then(usage);
     let mut choices = response.choices.into_iter().flatten();

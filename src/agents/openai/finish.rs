@@ -47,12 +47,20 @@ impl FinishReason {
             "length" | "model_length" | "max_tokens" | "model_context_window_exceeded" => {
                 FinishReason::Length
             }
-            "content_filter" | "safety" | "recitation" | "language" | "blocklist"
-            | "prohibited_content" | "spii" | "model_armor" | "refusal" | "sensitive" => {
-                FinishReason::ContentFilter
-            }
+            "content_filter"
+            | "safety"
+            | "recitation"
+            | "language"
+            | "blocklist"
+            | "prohibited_content"
+            | "spii"
+            | "model_armor"
+            | "refusal"
+            | "sensitive"
+            | "guardrail_intervened"
+            | "content_filtered" => FinishReason::ContentFilter,
             // The AI SDK also reports `other` for a provider's stream that just ends.
-            "other" | "repetition" => FinishReason::Other,
+            "other" | "repetition" | "pause_turn" => FinishReason::Other,
             // A normal end has many names, such as `eos`, `eos_token` and `end_turn`.
             _ => FinishReason::Stop,
         }))

@@ -6,8 +6,9 @@ mod dialect;
 pub(super) mod finish;
 mod format;
 mod overflow;
+mod parts;
 mod stream;
-mod text;
+pub(super) mod text;
 
 use std::sync::Mutex;
 use std::sync::MutexGuard;
@@ -23,6 +24,8 @@ use super::http::Client;
 use super::http::Connection;
 use super::http::StreamingResponse;
 use super::partial::Partial;
+#[cfg(any(test, feature = "fuzzing"))]
+use super::partial::stored::Stored;
 use super::question::AgentInput;
 use super::retry::Failure;
 use super::retry::FailureKind;
@@ -30,7 +33,6 @@ use super::runner::idempotency_header;
 use crate::config::agents::OpenAiConfig;
 use crate::config::secret::Secret;
 use dialect::Dialect;
-use finish::FinishReason;
 use stream::StreamReader;
 
 /// The maximum size of a response that is not streamed.
@@ -202,10 +204,7 @@ async fn read(mut response: StreamingResponse, partial: &Partial) -> Result<(), 
     // A server that cannot stream ignores `stream` and returns the complete response.
     if response.media_type() != "text/event-stream" {
         let body = response.read_to_end(RESPONSE_BYTES_MAX).await?;
-        let mut whole = completion::parse_chunk(&body)?;
-        whole.end.get_or_insert(FinishReason::Stop);
-        reader.add(&whole, partial);
-        return reader.finish(true, partial);
+        return reader.read_whole(&body, partial);
     }
     loop {
         let chunk = match response.chunk().await {
@@ -226,22 +225,22 @@ async fn read(mut response: StreamingResponse, partial: &Partial) -> Result<(), 
     }
 }
 
-/// Parses `bytes` as a stream in chunks of `at_a_time` bytes, and returns the result and the text. For the
+/// Parses `bytes` as a stream in chunks of `at_a_time` bytes, and returns the result and the reply. For the
 /// fuzz targets.
 #[cfg(any(test, feature = "fuzzing"))]
-pub fn said(bytes: &[u8], at_a_time: usize, bytes_max: usize) -> (Result<bool, Failure>, String) {
-    let partial = Partial::new(bytes_max);
-    let mut reader = StreamReader::default();
+pub fn said(bytes: &[u8], at_a_time: usize, partial: Partial) -> (Result<bool, Failure>, Stored) {
+    let (mut reader, mut stored) = (StreamReader::default(), Stored::default());
     let mut ended = Ok(false);
     for chunk in bytes.chunks(at_a_time.max(1)) {
         ended = reader.take(chunk, &partial);
+        stored.follow(&partial);
         if !matches!(ended, Ok(false)) {
             break;
         }
     }
-    let _ = completion::parse_chunk(bytes);
+    let _ = StreamReader::default().read_whole(bytes, &partial);
     let _ = reader.finish(true, &partial);
-    (ended, partial.into_text())
+    (ended, stored.finish(partial))
 }
 
 #[cfg(test)]

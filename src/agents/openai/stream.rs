@@ -3,9 +3,9 @@
 //! A stream ends at `[DONE]` or at the end of the body. A finish reason does not end it: some servers put an
 //! empty one in every chunk, and some proxies a real one.
 
-use super::completion::Chunk;
 use super::completion::parse_chunk;
 use super::finish::FinishReason;
+use super::parts::PartReader;
 use super::text::SurrogateJoiner;
 use crate::agents::partial::Partial;
 use crate::agents::retry::Failure;
@@ -22,6 +22,7 @@ pub struct StreamReader {
     events: Vec<String>,
     bytes: usize,
     joiner: SurrogateJoiner,
+    parts: PartReader,
     end: Option<FinishReason>,
     /// Whether text arrived after a finish reason, in which case finish reasons do not mark the end.
     has_text_after_finish: bool,
@@ -41,7 +42,7 @@ impl StreamReader {
                 self.end.get_or_insert(FinishReason::Stop);
                 return Ok(true);
             }
-            self.add(&parse_chunk(data.as_bytes())?, partial);
+            self.add(data.as_bytes(), partial)?;
             // Further text would exceed the message size limit and be discarded.
             if partial.is_full() {
                 return Ok(true);
@@ -51,15 +52,27 @@ impl StreamReader {
         Ok(false)
     }
 
-    /// Adds one chunk, or a complete response.
-    pub fn add(&mut self, piece: &Chunk, partial: &Partial) {
+    /// Reads a response that is not streamed.
+    pub fn read_whole(mut self, json: &[u8], partial: &Partial) -> Result<(), Failure> {
+        self.add(json, partial)?;
+        self.end.get_or_insert(FinishReason::Stop);
+        self.finish(true, partial)
+    }
+
+    fn add(&mut self, json: &[u8], partial: &Partial) -> Result<(), Failure> {
+        let piece = parse_chunk(json)?;
         self.has_text_after_finish |= self.end.is_some() && !piece.text.is_empty();
-        partial.push(&self.joiner.next(&piece.text));
+        let text = self.joiner.next(&piece.text);
+        match partial.takes_parts() {
+            true => self.parts.add(json, &text, partial),
+            false => partial.push(&text),
+        }
         // A proxy may add its own `stop` after the model's reason.
         self.end = piece.end.max(self.end);
         if let Some(usage) = piece.usage {
             partial.set_usage(usage);
         }
+        Ok(())
     }
 
     /// Checks that the received text is a complete reply. `ended_cleanly` is false if the connection failed
@@ -71,6 +84,7 @@ impl StreamReader {
             let detail = "the response was incomplete";
             return Err(Failure::new(FailureKind::Cut, detail));
         }
+        partial.change_parts(|parts| self.parts.finish(parts));
         self.end.map_or(Ok(()), |reason| reason.apply(partial))
     }
 }
@@ -127,6 +141,8 @@ mod tests {
             "model_length",
             "repetition",
             "SAFETY",
+            "guardrail_intervened",
+            "pause_turn",
             "content_filter: RECITATION",
         ] {
             assert_eq!(ended(reason).unwrap(), "Do not … (cut off)", "{reason}");
@@ -142,6 +158,8 @@ mod tests {
             r#"data: {"error":{"message":"busy"}}"#,
             r#"data: {"object":"error","message":"busy"}"#,
             r#"data: {"choices":[{"delta":{},"error":{"message":"busy"}}]}"#,
+            r#"data: {"choices":[],"x_groq":{"error":"busy"}}"#,
+            "event: error\ndata: {\"message\":\"busy\"}",
             r#"error: {"code":500,"message":"busy"}"#,
         ] {
             let last = format!("{event}\n\ndata: [DONE]\n\n");

@@ -3,6 +3,9 @@
 //! Invariant: all requests with one idempotency key have a byte-identical body, unless the text of a message has changed
 //! or expired, or a checkpoint was saved. The body therefore has no field that a reaction, a reply or the end of a stream changes.
 
+mod clip;
+mod paragraphs;
+mod parts;
 pub mod push;
 mod signature;
 pub mod stream;

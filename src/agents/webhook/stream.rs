@@ -1,20 +1,26 @@
-//! Reads the text of a webhook's reply while it arrives. Only [`read`] does I/O.
+//! Reads a webhook's reply while it arrives. Only [`read`] does I/O.
 //!
 //! Invariant: the result does not depend on how the body is split into chunks.
 
 use std::time::Duration;
 
-use serde::Deserialize;
 use tokio::time::Instant;
 
+use super::clip::Clipper;
+use super::paragraphs::Paragraphs;
+use super::parts::PartReader;
 use crate::agents::http::StreamingResponse;
 use crate::agents::openai::finish::FinishReason;
 use crate::agents::partial::Partial;
+use crate::agents::partial::fields::{Fields, TRUNCATED};
+use crate::agents::partial::parts::Parts;
+#[cfg(any(test, feature = "fuzzing"))]
+use crate::agents::partial::stored::Stored;
 use crate::agents::retry::Failure;
 use crate::agents::retry::FailureKind;
 use crate::agents::sse::Parser;
 
-/// The maximum size of a stream, including the events that are skipped.
+/// The maximum size of a stream, including the events that are skipped, but not the bytes that are clipped.
 const STREAM_BYTES_MAX: usize = 16 << 20;
 /// How long a response may stay open after `finish`. A route that merges streams sends a `finish` for each, and may
 /// still fail. The AI SDK ends the wait with `[DONE]`, but other services need not.
@@ -28,7 +34,7 @@ pub enum Format {
     Events,
 }
 
-/// Reads a response's text into `partial`.
+/// Reads a response into `partial`.
 pub(super) async fn read(
     format: Format,
     response: &mut StreamingResponse,
@@ -62,13 +68,14 @@ pub(super) async fn read(
 struct Reader {
     format: Format,
     parser: Parser,
+    clipper: Clipper,
+    parts: PartReader,
     /// The beginning of a character that the next chunk completes.
     incomplete: Vec<u8>,
     bytes: usize,
-    /// Whether a part has ended, so that further text begins a new paragraph.
-    has_part_ended: bool,
-    /// The text's length and `has_part_ended` when the current step began.
-    step_start: (usize, bool),
+    paragraphs: Paragraphs,
+    /// The number of tool calls that wait for an approval.
+    approvals: usize,
     stage: Stage,
     reason: FinishReason,
 }
@@ -82,40 +89,17 @@ enum Stage {
     Closed,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(tag = "type", rename_all = "kebab-case")]
-enum Event {
-    TextDelta {
-        delta: String,
-    },
-    TextEnd,
-    Start,
-    StartStep,
-    /// Retracts the current step, or the whole message if it has no steps.
-    ResetStep,
-    Finish {
-        #[serde(rename = "finishReason")]
-        reason: Option<String>,
-    },
-    Abort,
-    Error {
-        #[serde(rename = "errorText")]
-        text: Option<String>,
-    },
-    /// Reasoning, tool calls and sources are no part of the reply.
-    #[serde(other)]
-    Other,
-}
-
 impl Reader {
     fn new(format: Format) -> Reader {
         Reader {
             format,
             parser: Parser::default(),
+            clipper: Clipper::default(),
+            parts: PartReader::default(),
             incomplete: Vec::new(),
             bytes: 0,
-            has_part_ended: false,
-            step_start: (0, false),
+            paragraphs: Paragraphs::default(),
+            approvals: 0,
             stage: Stage::Open,
             reason: FinishReason::Stop,
         }
@@ -123,6 +107,8 @@ impl Reader {
 
     /// Parses the next bytes. Returns `true` if no more are needed.
     fn take(&mut self, chunk: &[u8], partial: &Partial) -> Result<bool, Failure> {
+        let clipped = (self.format == Format::Events).then(|| self.clipper.feed(chunk));
+        let chunk = clipped.as_deref().unwrap_or(chunk);
         self.bytes += chunk.len();
         if self.bytes > STREAM_BYTES_MAX {
             let detail = format!("the response exceeds {STREAM_BYTES_MAX} bytes");
@@ -136,7 +122,12 @@ impl Reader {
     }
 
     /// Checks that the received text is a complete reply.
-    fn finish(&self, partial: &Partial) -> Result<(), Failure> {
+    fn finish(&mut self, partial: &Partial) -> Result<(), Failure> {
+        self.paragraphs.end_all(partial);
+        // Without its part, nothing would tell readers that the announced tool has not run.
+        if self.approvals > 0 && !partial.takes_parts() {
+            self.reason = self.reason.max(FinishReason::Other);
+        }
         match self.format {
             _ if self.stage != Stage::Open || partial.is_full() => self.reason.apply(partial),
             Format::Text if self.incomplete.is_empty() => Ok(()),
@@ -173,50 +164,68 @@ impl Reader {
     }
 
     fn add(&mut self, data: &str, partial: &Partial) -> Result<(), Failure> {
-        let event = match data.trim() {
+        match data.trim() {
             "[DONE]" => {
+                if self.paragraphs.end_all(partial) && self.stage == Stage::Open {
+                    self.reason = self.reason.max(FinishReason::Other);
+                }
                 self.stage = Stage::Closed;
-                return Ok(());
             }
-            "" => Event::Other,
-            json => serde_json::from_str(json).map_err(|_| {
-                Failure::new(
-                    FailureKind::Garbage,
-                    "an event is not a part of a UI message",
-                )
-            })?,
+            "" => {}
+            json => {
+                let event = Fields::parse(json.as_bytes());
+                self.add_event(&event, partial)?;
+                partial.change_parts(|parts| self.parts.add(&event, parts));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_event(&mut self, event: &Fields, partial: &Partial) -> Result<(), Failure> {
+        let garbage = || {
+            Failure::new(
+                FailureKind::Garbage,
+                "an event is not a part of a UI message",
+            )
         };
         let failed = || Failure::new(FailureKind::Cut, "the agent ended its answer with an error");
-        match event {
-            Event::TextDelta { delta } => {
-                if std::mem::take(&mut self.has_part_ended) && !partial.is_blank() {
-                    partial.push("\n\n");
+        let id = event.text("id");
+        match event.get::<String>("type").ok_or_else(garbage)?.as_str() {
+            "text-start" => self.paragraphs.start(&id, partial),
+            "text-delta" => {
+                let delta = event.get("delta").ok_or_else(garbage)?;
+                self.paragraphs.add(&id, &delta, partial);
+                self.stage = Stage::Open;
+                if event.is_true(TRUNCATED) {
+                    self.paragraphs.end_all(partial);
+                    partial.cut_off();
                 }
-                partial.push(&delta);
+            }
+            "text-end" => self.paragraphs.end(&id, partial),
+            "start" => self.stage = Stage::Open,
+            "start-step" => {
                 self.stage = Stage::Open;
+                self.paragraphs.start_step(partial);
+                partial.change_parts(Parts::start_step);
             }
-            Event::TextEnd => self.has_part_ended = true,
-            Event::Start => self.stage = Stage::Open,
-            Event::StartStep => {
-                self.stage = Stage::Open;
-                self.step_start = (partial.bytes(), self.has_part_ended);
+            "reset-step" => {
+                self.paragraphs.reset_step(partial);
+                (self.stage, self.reason, self.approvals) = (Stage::Open, FinishReason::Stop, 0);
             }
-            Event::ResetStep => {
-                let (bytes, has_part_ended) = self.step_start;
-                partial.retract_to(bytes);
-                self.has_part_ended = has_part_ended;
-                (self.stage, self.reason) = (Stage::Open, FinishReason::Stop);
-            }
-            Event::Finish { reason } => {
-                let reason = FinishReason::parse(&reason.unwrap_or_default())?;
+            "tool-approval-request" => self.approvals += 1,
+            "tool-approval-response" => self.approvals = self.approvals.saturating_sub(1),
+            "finish" => {
+                let reason = FinishReason::parse(&event.text("finishReason"))?;
                 (self.stage, self.reason) = (Stage::Finished, reason.unwrap_or(self.reason));
             }
-            Event::Abort => return Err(failed()),
-            Event::Error { text } => {
-                let reason = text.as_deref().and_then(crate::agents::refusal::shortened);
+            "abort" => return Err(failed()),
+            "error" => {
+                let named: Option<Fields> = event.get("error");
+                let text = named.as_ref().unwrap_or(event).text("errorText");
+                let reason = crate::agents::refusal::shortened(&text);
                 return Err(Failure { reason, ..failed() });
             }
-            Event::Other => {}
+            _ => {}
         }
         Ok(())
     }
@@ -226,16 +235,22 @@ fn not_utf8() -> Failure {
     Failure::new(FailureKind::Garbage, "the response is not valid UTF-8")
 }
 
-/// Reads `bytes` in chunks of `at_a_time` bytes, and returns the text. For the fuzz targets.
+/// Reads `bytes` in chunks of `at_a_time` bytes, and returns the reply. For the fuzz targets.
 #[cfg(any(test, feature = "fuzzing"))]
-pub fn read_all(format: Format, bytes: &[u8], at_a_time: usize) -> Result<String, Failure> {
-    let (mut reader, partial) = (Reader::new(format), Partial::new(1_000));
+pub fn read_all(
+    format: Format,
+    bytes: &[u8],
+    at_a_time: usize,
+    partial: Partial,
+) -> Result<Stored, Failure> {
+    let (mut reader, mut stored) = (Reader::new(format), Stored::default());
     for chunk in bytes.chunks(at_a_time.max(1)) {
         if reader.take(chunk, &partial)? {
             break;
         }
+        stored.follow(&partial);
     }
-    reader.finish(&partial).map(|()| partial.into_text())
+    reader.finish(&partial).map(|()| stored.finish(partial))
 }
 
 #[cfg(test)]
@@ -245,8 +260,10 @@ mod tests {
     #[track_caller]
     fn check(format: Format, bytes: &[u8], expected: Result<&str, FailureKind>) {
         for at_a_time in [1, 2, 3, 7, bytes.len()] {
-            let read = read_all(format, bytes, at_a_time);
-            assert_eq!(read.as_deref().map_err(|it| it.kind), expected);
+            for partial in [Partial::new(1_000), Partial::with_parts(1_000)] {
+                let read = read_all(format, bytes, at_a_time, partial).map(|it| it.text);
+                assert_eq!(read.as_deref().map_err(|it| it.kind), expected);
+            }
         }
     }
 
@@ -293,6 +310,44 @@ mod tests {
         check_script("A text-end finish:length start B finish:stop", Ok("A\n\nB"));
         for rest in ["error", "start", "B", "reset-step"] {
             check_script(&format!("A finish {rest}"), Err(FailureKind::Cut));
+        }
+    }
+
+    #[test]
+    fn interleaved_blocks_stay_whole_and_an_open_one_is_marked() {
+        let begun = events(&[
+            r#"{"type":"text-start","id":"a"}"#,
+            r#"{"type":"text-start","id":"b"}"#,
+            r#"{"type":"text-delta","id":"a","delta":"A\ud83e"}"#,
+            r#"{"type":"text-delta","id":"b","delta":"B"}"#,
+            r#"{"type":"tool-output-available","output":"\ud83e"}"#,
+            r#"{"type":"text-end","id":"b"}"#,
+            r#"{"type":"text-delta","id":"a","delta":"\udd80"}"#,
+        ]);
+        for (last, expected) in [
+            (r#"{"type":"text-end","id":"a"}"#, "A🦀\n\nB"),
+            (r#"{"type":"finish"}"#, "A🦀\n\nB"),
+            ("", "A🦀\n\nB … (cut off)"),
+        ] {
+            let bytes = [begun.clone(), events(&[last, "[DONE]"])].concat();
+            check(Format::Events, &bytes, Ok(expected));
+        }
+    }
+
+    #[test]
+    fn an_open_approval_or_an_oversized_delta_marks_the_reply() {
+        check_script(
+            "A tool-approval-request tool-approval-response finish",
+            Ok("A"),
+        );
+        let text = |delta: &str| format!(r#"{{"type":"text-delta","delta":"{delta}"}}"#);
+        for last in [
+            r#"{"type":"tool-approval-request"}"#,
+            &text(&"\\u0041".repeat(400_000)),
+        ] {
+            let bytes = events(&[&text("A"), last, "[DONE]"]);
+            let read = read_all(Format::Events, &bytes, 999, Partial::new(1 << 20));
+            assert_eq!(read.unwrap().text.trim_start_matches('A'), " … (cut off)");
         }
     }
 

@@ -64,6 +64,33 @@ fn a_new_leader_restarts_the_reply_and_a_long_answer_is_whole() {
 }
 
 #[test]
+fn a_graceful_stop_does_not_use_the_last_attempt() {
+    run(120, async {
+        let settings = "reply = 'stream'\nattempts_max = 1\nidle_timeout_ms = 600000";
+        let (stage, mut room, first) = loop {
+            let stage = Stage::new(1, settings).await;
+            let room = stage.room().await;
+            room.post(&["/hook write"]).await;
+            let first = begin_text(&stage, "wrong").await;
+            until_text(&room, 2, "wrong").await;
+            stage.cluster.stop(1, SOON).await.unwrap();
+            // A stop does not wait for a stalled disk.
+            if !stage.cluster.log(1).contains("attempts timed out") {
+                break (stage, room, first);
+            }
+        };
+        stage.cluster.start_node(1).unwrap();
+        stage.cluster.wait_ready(1).await.unwrap();
+        room.api = stage.cluster.api(1);
+        let second = stage.call().await;
+        assert_eq!((&second.key, &second.body), (&first.key, &first.body));
+        second.respond_as(200, "text/plain", "right").await;
+        assert_eq!(until_state(&room, "done", "reply_seq").await["attempt"], 1);
+        until_text(&room, 2, "right").await;
+    });
+}
+
+#[test]
 fn a_retracted_step_is_replaced_within_its_attempt_and_an_early_end_is_marked() {
     run(120, async {
         let stage = Stage::new(1, STREAM).await;
@@ -87,6 +114,90 @@ fn a_retracted_step_is_replaced_within_its_attempt_and_an_early_end_is_marked() 
         let reply = room.reply().await;
         assert!(reply["message"] == format!("{right} … (cut off)") && reply["streaming"].is_null());
         assert_eq!(reply["truncated"], true);
+    });
+}
+
+/// Waits until the reply has this text, and parts with these types and places.
+async fn until_parts(room: &Room, text: &str, expected: Value) {
+    let shown = wait_until("the parts", SOON, || async {
+        let reply = until_text(room, 2, text).await;
+        let parts = reply["parts"].as_array().into_iter().flatten();
+        let parts: Value = parts
+            .map(|it| json!([it["type"], it["text_offset"]]))
+            .collect();
+        (parts == expected).then_some(()).ok_or(reply.to_string())
+    });
+    shown.await.unwrap();
+}
+
+#[test]
+fn parts_are_live_and_a_reset_or_a_retry_removes_them() {
+    run(120, async {
+        let stage = Stage::new(
+            1,
+            "reply = 'stream'\nparts = true\nidle_timeout_ms = 600000",
+        )
+        .await;
+        let room = stage.room().await;
+        room.post(&["/hook write"]).await;
+        let event = |kind: &str| {
+            let event = json!({ "type": kind, "delta": "🦀", "toolCallId": "c", "toolName": "t" });
+            format!("data: {event}\n\n")
+        };
+        let events = |kinds: &str| kinds.split(' ').map(event).collect::<String>();
+        let mut call = stage.call().await;
+        call.begin("text/event-stream").await;
+        for (kinds, text, parts) in [
+            ("reasoning-delta", "", json!([["reasoning", 0]])),
+            ("reset-step", "", json!([])),
+            (
+                "text-delta start-step text-delta tool-input-start",
+                "🦀🦀",
+                json!([["step-start", 2], ["tool-t", 4]]),
+            ),
+            ("reset-step", "🦀", json!([["step-start", 2]])),
+        ] {
+            call.write(&events(kinds)).await;
+            until_parts(&room, text, parts).await;
+        }
+        drop(call);
+        // Reasoning alone is no answer, but a tool call is.
+        for kinds in ["reasoning-delta finish", "tool-input-available finish"] {
+            let call = stage.call().await;
+            call.respond_as(200, "text/event-stream", &events(kinds))
+                .await;
+        }
+        assert_eq!(until_state(&room, "done", "reply_seq").await["attempt"], 3);
+        until_parts(&room, "", json!([["tool-t", 0]])).await;
+    });
+}
+
+#[test]
+fn a_servers_model_has_parts_only_with_the_setting() {
+    run(120, async {
+        let stage = Stage::new(1, "").await;
+        for (has_parts, parts) in [
+            (false, json!([])),
+            (true, json!([["reasoning", 0], ["source-url", 4]])),
+        ] {
+            let room = stage.room().await;
+            let target = format!("/api/servers/{}/agents/poet", room.channel.server);
+            let agent = json!({ "kind": "model", "provider": "ask", "reply": "stream", "parts": has_parts });
+            let headers = [("content-type", "application/json")];
+            let defined = room.api.send("PUT", &target, &headers, agent.to_string());
+            assert_eq!(
+                defined.await.unwrap().json::<Value>().unwrap()["name"],
+                "poet"
+            );
+            room.post(&["/poet sky"]).await;
+            let message = json!({ "reasoning": "hm", "content": "blue" });
+            let whole = json!({ "choices": [{ "message": message }], "citations": ["https://a"] });
+            let call = stage.call().await;
+            call.respond_as(200, "application/json", &whole.to_string())
+                .await;
+            until_state(&room, "done", "reply_seq").await;
+            until_parts(&room, "blue", parts).await;
+        }
     });
 }
 
