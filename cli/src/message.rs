@@ -30,6 +30,8 @@ pub struct Post<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub supersedes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub thread: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streaming: bool,
@@ -131,6 +133,8 @@ impl Message {
         details.extend(field("edited_at").map(|_| "edited".to_owned()));
         details.extend(self.thread().map(|root| format!("in thread {root}")));
         details.extend(field("replies").map(|replies| format!("replies: {}", replies["count"])));
+        let parts = field("parts").and_then(Value::as_array);
+        details.extend(parts.map(|parts| format!("parts: {}", parts.len())));
         for reaction in field("reactions")
             .and_then(Value::as_array)
             .into_iter()

@@ -1,5 +1,5 @@
 //! The code that the node and the client commands share: `cluster.toml`, TLS, outbound HTTP, and the syntax of
-//! message data, slash commands and backup requests.
+//! message data and parts, slash commands and backup requests.
 
 // This crate is internal, and is documented with its private items.
 #![allow(rustdoc::private_intra_doc_links)]
@@ -9,3 +9,4 @@ pub mod command;
 pub mod config;
 pub mod data;
 pub mod net;
+pub mod part;

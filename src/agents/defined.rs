@@ -100,7 +100,7 @@ impl Agents {
         config.name.clone_from(&stored.name);
         config.description = definition.description.clone().unwrap_or(config.description);
         (config.is_streamed, config.triggers) = (definition.is_streamed, definition.triggers);
-        config.is_shared = false;
+        (config.is_shared, config.has_parts) = (false, fields.has_parts);
         let retry = &mut config.retry;
         retry.attempts_max = fields.attempts_max.unwrap_or(retry.attempts_max);
         retry.backoff_max =

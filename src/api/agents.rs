@@ -43,6 +43,8 @@ struct AgentView<'a> {
     triggers: Vec<&'static str>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     shared: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    parts: bool,
     #[serde(flatten)]
     definition: Option<DefinitionView<'a>>,
 }
@@ -155,6 +157,7 @@ fn view<'a>(agent: &'a Defined<'_>) -> AgentView<'a> {
         reply: reply_name(config.is_streamed),
         triggers: trigger_names(config.triggers),
         shared: config.is_shared,
+        parts: config.has_parts,
         definition: None,
     }
 }

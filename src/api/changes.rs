@@ -238,11 +238,14 @@ pub async fn append(
         index: u64,
         pos: String,
     }
-    let Some(action @ Action::Append { index, .. }) = append.into_action() else {
+    let Some(action @ Action::Append { index, .. }) = append.into_action()? else {
         return Err(Problem::bad_request(
             "The JSON object is invalid: missing field `text`.",
         ));
     };
+    if matches!(action, Action::Append { part: Some(_), .. }) {
+        ops::work::require_steps_level(&app).await?;
+    }
     let pos = target.change(&app, action).await?;
     let appended = Appended {
         seq: target.seq,

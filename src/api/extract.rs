@@ -202,16 +202,18 @@ pub async fn read_body(app: &App, body: Body) -> Result<Vec<u8>, BodyError> {
     read_up_to(body, app.limits.request_bytes_max).await
 }
 
-/// Marks a request whose body may hold a job's checkpoint, and a step of the same size.
+/// The size by which a request's body may exceed `request_bytes_max`.
 #[derive(Clone, Copy, Debug)]
-pub struct MayHoldCheckpoint;
+pub struct ExtraBytes(usize);
+
+impl ExtraBytes {
+    /// Fits a job's checkpoint, and a step of the same size.
+    pub const CHECKPOINT: Self = Self(2 * accord_raft::machine::channel::CHECKPOINT_BYTES_MAX);
+    pub const PART: Self = Self(accord_raft::machine::channel::MESSAGE_PART_BYTES_MAX);
+}
 
 pub fn body_bytes_max(app: &App, extensions: &axum::http::Extensions) -> usize {
-    let checkpoint = extensions.get::<MayHoldCheckpoint>();
-    app.limits.request_bytes_max
-        + checkpoint.map_or(0, |_| {
-            2 * accord_raft::machine::channel::CHECKPOINT_BYTES_MAX
-        })
+    app.limits.request_bytes_max + extensions.get::<ExtraBytes>().map_or(0, |it| it.0)
 }
 
 async fn read_up_to(body: Body, bytes_max: usize) -> Result<Vec<u8>, BodyError> {

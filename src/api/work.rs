@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_common::part::ValidPart;
 use accord_raft::AgentText;
 use accord_raft::HeldJob;
 use accord_raft::JobAction;
@@ -45,6 +46,7 @@ pub struct Claim {
     wait_ms: Option<u64>,
     lease_ms: Option<u64>,
     steps: Option<bool>,
+    peek: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -65,7 +67,9 @@ pub struct Release {
 #[derive(Debug, Deserialize)]
 pub struct Append {
     index: u64,
-    text: String,
+    text: Option<String>,
+    part: Option<Box<RawValue>>,
+    restart: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -101,6 +105,7 @@ struct UsageFields {
 #[derive(Debug, Deserialize)]
 pub struct Fail {
     error: String,
+    reason: Option<String>,
     retry: Option<bool>,
     retry_after_ms: Option<u64>,
     detail: Option<String>,
@@ -166,6 +171,7 @@ pub async fn claim(
         wait_ms,
         claim.lease_ms,
         claim.steps == Some(true),
+        claim.peek == Some(true),
     );
     let Some((body, memory)) = Box::pin(claimed).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
@@ -206,10 +212,27 @@ pub async fn release(
 pub async fn append(
     State(app): State<Arc<App>>,
     holder: Holder,
-    Json(Append { index, text }): Json<Append>,
+    Json(Append {
+        index,
+        text,
+        part,
+        restart,
+    }): Json<Append>,
 ) -> Result<Response, Problem> {
-    let action = JobAction::Append { index, text: &text };
-    holder.act(&app, action, ActFields::default()).await
+    if text.is_none() && part.is_none() {
+        return Err(Problem::bad_request(
+            "An append needs the field \"text\" or \"part\".",
+        ));
+    }
+    let text = text.as_deref().unwrap_or_default();
+    let part = part.as_deref().map(ValidPart::parse).transpose()?;
+    let fields = ActFields {
+        part: part.as_ref().map(ValidPart::borrowed),
+        restarts: restart.unwrap_or(false),
+        ..ActFields::default()
+    };
+    let action = JobAction::Append { index, text };
+    holder.act(&app, action, fields).await
 }
 
 pub async fn wait(
@@ -298,8 +321,8 @@ pub async fn fail(
         detail: body.detail.as_deref(),
         ..with_steps(body.steps.as_ref())
     };
-    let (retries, after_ms) = (body.retry.unwrap_or(true), body.retry_after_ms);
-    let failed = ops::work::fail(&app, &held, body.error, retries, after_ms, fields);
+    let failure = ops::work::failure(body.error, body.reason.as_deref(), body.retry)?;
+    let failed = ops::work::fail(&app, &held, failure, body.retry_after_ms, fields);
     failed.await.map(respond)
 }
 

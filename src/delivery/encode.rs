@@ -14,6 +14,7 @@ use accord_raft::machine::channel::ChangeKind;
 use accord_raft::machine::channel::Details;
 use accord_raft::machine::channel::Event;
 use accord_raft::machine::channel::Marks;
+use accord_raft::machine::channel::MessagePart;
 use accord_raft::machine::channel::StateSnapshot;
 use accord_raft::machine::channel::mentions;
 use bytes::Bytes;
@@ -115,11 +116,24 @@ impl<'a> MessageView<'a> {
 
 fn write_details(out: &mut Vec<u8>, details: &Details) {
     write_data(out, details.data.as_deref());
+    write_parts(out, &details.parts.list);
     if let Some(list) = &details.mentions {
         write_field(out, "mentions", &mentions::split(list).collect::<Vec<_>>());
     }
     if let Some(thread) = details.thread {
         write_field(out, "thread", &thread);
+    }
+    if let Some(first) = details.turn.supersedes {
+        write_field(out, "supersedes", &first);
+    }
+    if let Some(origin) = details.turn.question {
+        write_field(out, "job", &Uuid::from_bytes(origin.job));
+        if origin.answer.offset > 0 {
+            write_field(out, "answer_offset", &origin.answer.offset);
+        }
+        if origin.answer.parts > 0 {
+            write_field(out, "answer_parts", &origin.answer.parts);
+        }
     }
     if let Some(replies) = details.replies {
         let (count, last_seq, visible) = (replies.count, replies.last_seq, replies.visible());
@@ -157,6 +171,27 @@ fn write_details(out: &mut Vec<u8>, details: &Details) {
     }
 }
 
+/// Writes the field `parts` after a comma, unless there are none.
+pub fn write_parts(out: &mut Vec<u8>, parts: &[MessagePart]) {
+    let [first, rest @ ..] = parts else {
+        return;
+    };
+    out.extend_from_slice(br#","parts":["#);
+    write_part(out, first);
+    for part in rest {
+        out.push(b',');
+        write_part(out, part);
+    }
+    out.push(b']');
+}
+
+fn write_part(out: &mut Vec<u8>, part: &MessagePart) {
+    let json = part.json.as_bytes();
+    out.extend_from_slice(json.strip_suffix(b"}").unwrap_or(json));
+    write_field(out, "text_offset", &part.text_offset);
+    out.push(b'}');
+}
+
 fn write_marks(out: &mut Vec<u8>, marks: Marks) {
     write_flag(out, "failed", marks.is_failed);
     write_flag(out, "truncated", marks.is_truncated);
@@ -183,12 +218,14 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
     match kind {
         ChangeKind::Edited {
             text,
+            parts,
             data,
             marks,
             edited_ms,
         } => {
             write_field(out, "message", text.as_str());
             write_data(out, data.as_deref());
+            write_parts(out, &parts.list);
             write_field(out, "edited_at", edited_ms);
             write_marks(out, *marks);
         }
@@ -205,12 +242,17 @@ fn write_change(out: &mut Vec<u8>, change: &Change) {
         }
         ChangeKind::Appended {
             index,
+            parts,
             text,
             marks,
             is_end,
         } => {
             write_field(out, "index", index);
             write_field(out, "text", text.as_str());
+            if let Some(part) = parts.list.first() {
+                out.extend_from_slice(br#","part":"#);
+                write_part(out, part);
+            }
             write_flag(out, "end", *is_end);
             write_marks(out, *marks);
         }

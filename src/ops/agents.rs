@@ -56,6 +56,7 @@ pub struct AgentRequest {
     attempts_max: Option<u32>,
     backoff_max_ms: Option<u64>,
     serial: Option<bool>,
+    parts: Option<bool>,
     /// A definition cannot name an address or a secret, and its author must not believe that it has.
     url: Option<serde::de::IgnoredAny>,
     base_url: Option<serde::de::IgnoredAny>,
@@ -210,17 +211,26 @@ impl AgentRequest {
         for caller in self.callers.iter().flatten() {
             Username::parse_subject(caller.as_str())?;
         }
+        let is_streamed =
+            config::parse_reply(self.reply.as_deref()).map_err(|it| invalid("reply", it))?;
+        let has_parts = self.parts.unwrap_or(false);
+        if has_parts && !(is_streamed && matches!(kind, agents::Kind::Model { .. })) {
+            return Err(invalid(
+                "parts",
+                "applies only to a model whose \"reply\" is \"stream\"",
+            ));
+        }
         Ok(Definition {
             kind,
             description: self.description,
-            is_streamed: config::parse_reply(self.reply.as_deref())
-                .map_err(|it| invalid("reply", it))?,
+            is_streamed,
             triggers: config::parse_triggers(self.triggers.as_deref())
                 .map_err(|it| invalid("triggers", it))?,
             fields: AgentFields {
                 attempts_max: within("attempts_max", self.attempts_max, config::ATTEMPTS)?,
                 backoff_max_ms: within("backoff_max_ms", self.backoff_max_ms, BACKOFF_MAX_MS)?,
                 is_serial: self.serial.unwrap_or(false),
+                has_parts,
             },
             callers: self.callers,
             calls_per_user_per_day: self.calls_per_user_per_day,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use accord_common::part::ValidPart;
 use accord_raft::ChangeReceipt;
 use accord_raft::ChangeResult;
 use accord_raft::Channel;
@@ -49,7 +50,7 @@ const STILL_STREAMING: Kind = Kind::new(
     StatusCode::CONFLICT,
     "The message is still streaming",
 );
-const NOT_STREAMING: Kind = Kind::new(
+pub(super) const NOT_STREAMING: Kind = Kind::new(
     "not-streaming",
     StatusCode::CONFLICT,
     "The message is not streaming",
@@ -176,6 +177,7 @@ pub fn submit(
         Action::Append {
             index,
             text,
+            part,
             is_end,
         } => {
             let text = MessageBody::parse_optional(text, bytes_max)?;
@@ -184,6 +186,9 @@ pub fn submit(
                 author: actor.name()?,
                 index: *index,
                 text: text.as_str(),
+                fields: channel::AppendFields {
+                    part: part.as_ref().map(ValidPart::borrowed),
+                },
                 is_end: *is_end,
             };
             match socket.filter(|_| node.feature_level() >= CHECKED_LEVEL) {
@@ -353,8 +358,9 @@ impl From<ChangeRejection> for Problem {
             ChangeRejection::StreamFull => Problem::new(
                 Kind::TOO_LARGE,
                 format!(
-                    "A streamed message holds at most {} bytes; nothing was written.",
-                    channel::STREAM_BYTES_MAX
+                    "A streamed message holds at most {} bytes and {} parts; nothing was written.",
+                    channel::STREAM_BYTES_MAX,
+                    channel::MESSAGE_PARTS_MAX
                 ),
             ),
         }

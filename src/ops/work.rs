@@ -53,6 +53,8 @@ const STEP_BYTES_MAX: usize = 256 << 10;
 const SAVED_BYTES_MAX: usize = 576 << 10;
 
 /// Waits for a job of an agent, and claims it. Returns `None` if none is ready in time.
+///
+/// A peek only reports whether a job is ready, so a worker can abort it without losing one.
 pub async fn claim(
     app: &App,
     caller: &Caller,
@@ -60,6 +62,7 @@ pub async fn claim(
     wait_ms: u64,
     lease_ms: Option<u64>,
     reads_steps: bool,
+    is_peek: bool,
 ) -> Result<Option<Assignment>, Problem> {
     if wait_ms > WAIT_MS_MAX {
         return Err(Problem::bad_request(format!(
@@ -77,7 +80,11 @@ pub async fn claim(
         let ticket = tokio::select! {
             biased;
             _ = phase.wait_for(|phase| *phase != Phase::Running) => return Err(Problem::stopping()),
-            ticket = app.node.next_job(topic, deadline) => ticket,
+            is_ready = Box::pin(app.node.peek_job(topic, deadline)), if is_peek => {
+                app.require_majority()?;
+                return Ok(Some((format!(r#"{{"ready":{is_ready}}}"#).into(), None)));
+            }
+            ticket = app.node.next_job(topic, deadline), if !is_peek => ticket,
         };
         let Some(ticket) = ticket else {
             return app.require_majority().map(|()| None);
@@ -172,30 +179,48 @@ pub async fn act(
     Ok(outcome)
 }
 
+/// Converts the fields of the action `fail`.
+pub fn failure(
+    error: String,
+    reason: Option<&str>,
+    retry: Option<bool>,
+) -> Result<Failure, Problem> {
+    let (kind, detail) = match (reason, retry) {
+        (None, _) => (FailureKind::Internal, "the agent reported an error"),
+        (Some("edited"), None | Some(false)) => (
+            FailureKind::Changed,
+            "the command was edited. Send it again",
+        ),
+        (Some(_), _) => {
+            return Err(Problem::bad_request(
+                "The field \"reason\" can only be \"edited\", which allows no retry.",
+            ));
+        }
+    };
+    Ok(Failure {
+        reason: Some(error),
+        is_transient: retry.unwrap_or(reason.is_none()),
+        ..Failure::new(kind, detail)
+    })
+}
+
 pub async fn fail(
     app: &App,
     held: &HeldJob,
-    error: String,
-    retries: bool,
+    failure: Failure,
     retry_after_ms: Option<u64>,
     fields: ActFields<'_>,
 ) -> Result<Outcome, Problem> {
-    if within(
+    within(
         "retry_after_ms",
         retry_after_ms,
         0..=accord_raft::RETRY_MS_MAX,
-    )?
-    .is_some()
-    {
+    )?;
+    if retry_after_ms.is_some() || matches!(failure.kind, FailureKind::Changed) {
         require_steps_level(app).await?;
     }
     check_saved(None, &fields)?;
     let delay_min = Duration::from_millis(retry_after_ms.unwrap_or(0));
-    let failure = Failure {
-        reason: Some(error),
-        is_transient: retries,
-        ..Failure::new(FailureKind::Internal, "the agent reported an error")
-    };
     let failing = app
         .agents
         .fail(&app.node, held, &failure, delay_min, fields);
@@ -208,8 +233,8 @@ pub async fn fail(
     Ok(outcome)
 }
 
-/// Checks the level for a field that the node converts, and so leaves no trace in the command.
-async fn require_steps_level(app: &App) -> Result<(), Problem> {
+/// Checks the level of a request's field before its command exists.
+pub async fn require_steps_level(app: &App) -> Result<(), Problem> {
     let checked = app.node.require_level(STEPS_LEVEL).await;
     checked.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
 }
@@ -329,11 +354,16 @@ impl From<ActRejection> for Problem {
             ActRejection::TooLarge => Problem::new(
                 Kind::TOO_LARGE,
                 format!(
-                    "An answer holds {} bytes if the agent has reply = \"stream\", and otherwise one message in {} \
+                    "An answer holds {} bytes and {} parts if the agent has reply = \"stream\", and otherwise one message in {} \
                      appends; nothing was written.",
                     channel::STREAM_BYTES_MAX,
+                    channel::MESSAGE_PARTS_MAX,
                     channel::DRAFT_APPENDS_MAX
                 ),
+            ),
+            ActRejection::NotStreamed => Problem::new(
+                super::change::NOT_STREAMING,
+                "A reply can have parts or restart only if its agent has reply = \"stream\"; nothing was written.",
             ),
             ActRejection::Empty => Problem::bad_request(
                 "The reply would be empty. Append text first, or give \"message\" or \"data\".",

@@ -7,6 +7,8 @@ use serde_json::value::RawValue;
 use accord_common::data::DataError;
 use accord_common::data::parse_data;
 use accord_common::data::parse_value;
+use accord_common::part::PartError;
+use accord_common::part::ValidPart;
 
 /// The optional fields of a post.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +18,7 @@ pub struct PostExtras {
     pub is_streaming: bool,
     pub timestamp_ms: Option<u64>,
     pub follows: Option<String>,
+    pub supersedes: Option<u64>,
     pub mentions: Vec<String>,
 }
 
@@ -57,6 +60,7 @@ pub enum Action {
     Append {
         index: u64,
         text: String,
+        part: Option<ValidPart>,
         is_end: bool,
     },
 }
@@ -70,7 +74,10 @@ impl Action {
                 .map(String::len)
                 .sum(),
             Action::Delete => 0,
-            Action::React { key: text, .. } | Action::Append { text, .. } => text.len(),
+            Action::React { key, .. } => key.len(),
+            Action::Append { text, part, .. } => {
+                text.len() + part.as_ref().map_or(0, |it| it.json.len())
+            }
         }
     }
 }
@@ -97,20 +104,24 @@ impl EditFields {
 #[derive(Debug, Deserialize)]
 pub struct AppendFields {
     index: u64,
-    /// May be missing from the append that ends a stream.
+    /// May be missing from an append that has a part or ends the stream.
     text: Option<String>,
+    part: Option<Box<RawValue>>,
     end: Option<bool>,
 }
 
 impl AppendFields {
     /// Returns `None` if the text is missing.
-    pub fn into_action(self) -> Option<Action> {
+    pub fn into_action(self) -> Result<Option<Action>, PartError> {
         let is_end = self.end.unwrap_or(false);
-        Some(Action::Append {
+        let part = self.part.as_deref().map(ValidPart::parse).transpose()?;
+        let empty = (is_end || part.is_some()).then(String::new);
+        Ok(self.text.or(empty).map(|text| Action::Append {
             index: self.index,
-            text: self.text.or_else(|| is_end.then(String::new))?,
+            text,
+            part,
             is_end,
-        })
+        }))
     }
 }
 

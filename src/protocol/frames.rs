@@ -45,7 +45,7 @@ pub fn hello(head: Cursor, era: ChannelEra, node: u64, session: Uuid) -> Bytes {
 pub fn multiplex_hello(node: u64, session: Uuid, username: &str, level: u32) -> Bytes {
     let username = Value::from(username);
     let features = match level >= MARKS_LEVEL {
-        true => r#","features":["read","readiness"]"#,
+        true => r#","features":["read","readiness","parts"]"#,
         false => "",
     };
     format!(
@@ -298,7 +298,7 @@ mod tests {
         golden(&multiplex_hello(2, ID, "ann", 10), &format!("{hello}}}"));
         golden(
             &multiplex_hello(2, ID, "ann", 11),
-            &format!(r#"{hello},"features":["read","readiness"]}}"#),
+            &format!(r#"{hello},"features":["read","readiness","parts"]}}"#),
         );
         golden(&pong(), "{\"type\":\"pong\"}");
     }

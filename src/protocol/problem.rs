@@ -39,6 +39,7 @@ use crate::access::token::TokenError;
 use crate::delivery::Gap;
 use crate::parse::query::QueryError;
 use accord_common::data::DataError;
+use accord_common::part::PartError;
 
 /// The usual `Retry-After` delay: about the duration of an election.
 const RETRY_AFTER_S: u16 = 1;
@@ -647,6 +648,17 @@ impl From<DataError> for Problem {
     }
 }
 
+impl From<PartError> for Problem {
+    fn from(error: PartError) -> Problem {
+        match error {
+            PartError::TooLarge => Problem::new(Kind::TOO_LARGE, error.to_string()),
+            PartError::Json(_) | PartError::Name(_) | PartError::HasOffset => {
+                Problem::bad_request(error.to_string())
+            }
+        }
+    }
+}
+
 impl From<QueryError> for Problem {
     fn from(error: QueryError) -> Problem {
         match error {
@@ -680,6 +692,7 @@ impl From<FrameError> for Problem {
             | FrameError::UnknownType
             | FrameError::UnknownMultiplexType
             | FrameError::BadId(_) => Problem::bad_request(error.to_string()),
+            FrameError::Part(error) => error.into(),
             FrameError::Binary => Problem::bad_request(error.to_string()),
         }
     }

@@ -22,6 +22,7 @@ use crate::parse::restriction::{Misplaced, Place, Restriction};
 use crate::parse::transaction::{TransactionFields, TransactionRequest};
 use crate::parse::unused::{Unused, WithUnused};
 use accord_common::data::DataError;
+use accord_common::part::PartError;
 
 /// The maximum length of an era, which a pending join or mark keeps in memory. Valid eras are much shorter.
 const ERA_BYTES_MAX: usize = 128;
@@ -120,6 +121,8 @@ pub enum FrameError {
     BadId(&'static str),
     #[error("Binary frames are not supported; send text.")]
     Binary,
+    #[error(transparent)]
+    Part(#[from] PartError),
 }
 
 impl From<DataError> for FrameError {
@@ -154,6 +157,7 @@ struct ClientFrame {
     streaming: Option<IgnoredAny>,
     timestamp: Option<IgnoredAny>,
     follows: Option<IgnoredAny>,
+    supersedes: Option<IgnoredAny>,
     mentions: Option<IgnoredAny>,
     /// Declared so that the first pass does not copy the conditions of a `transact`.
     r#if: Option<IgnoredAny>,
@@ -166,6 +170,7 @@ struct ExtrasFields {
     streaming: Option<bool>,
     timestamp: Option<u64>,
     follows: Option<String>,
+    supersedes: Option<u64>,
     mentions: Option<Vec<String>>,
 }
 
@@ -277,6 +282,16 @@ fn join(address: &MultiplexFields) -> Result<Request, FrameError> {
     })
 }
 
+/// Returns whether a frame is an append with a part, which may exceed the size limit of other frames.
+pub fn appends_part(text: &str) -> bool {
+    #[derive(Deserialize)]
+    struct Frame {
+        r#type: String,
+        part: Option<IgnoredAny>,
+    }
+    fields::<Frame>(text).is_ok_and(|it| it.r#type == "append" && it.part.is_some())
+}
+
 /// Like [`request`], but refuses a write with a restriction that its type of frame does not apply.
 fn restricted_request(
     frame: ClientFrame,
@@ -285,6 +300,10 @@ fn restricted_request(
 ) -> Result<Request, FrameError> {
     for (name, is_misplaced) in [
         ("follows", frame.follows.is_some() && frame.r#type != "send"),
+        (
+            "supersedes",
+            frame.supersedes.is_some() && frame.r#type != "send",
+        ),
         ("if", frame.r#if.is_some() && frame.r#type != "transact"),
     ] {
         if is_misplaced {
@@ -340,7 +359,7 @@ fn request(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
         }
         "append" => change(
             fields::<AppendFields>(text)?
-                .into_action()
+                .into_action()?
                 .ok_or_else(|| missing("text"))?,
         ),
         "transact" => {
@@ -378,6 +397,7 @@ fn send(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
         frame.streaming,
         frame.timestamp,
         frame.follows,
+        frame.supersedes,
         frame.mentions,
     ];
     let mut extras = PostExtras::default();
@@ -389,6 +409,7 @@ fn send(frame: ClientFrame, text: &str) -> Result<Request, FrameError> {
             is_streaming: found.streaming.unwrap_or(false),
             timestamp_ms: found.timestamp,
             follows: found.follows,
+            supersedes: found.supersedes,
             mentions: found.mentions.unwrap_or_default(),
         };
     }

@@ -257,11 +257,14 @@ async fn admit(
         Need::Signal => LimitedAction::Signal,
         _ => LimitedAction::Request,
     };
+    if matches!(need, Need::Append) {
+        head.extensions.insert(extract::ExtraBytes::PART);
+    }
     match need {
         // A job can outlast the token with which it was claimed.
         Need::Lease => {
             caller.check_rate(&app.access, act)?;
-            head.extensions.insert(extract::MayHoldCheckpoint);
+            head.extensions.insert(extract::ExtraBytes::CHECKPOINT);
         }
         _ => {
             caller

@@ -322,6 +322,7 @@ async fn stop(app: &App, phase: &watch::Sender<Phase>, is_refused: bool) {
     let end = began + SHUTDOWN_TIMEOUT;
     tracing::info!(connections = app.open.count(), "stopping");
     phase.send_replace(Phase::Draining);
+    app.executor.stop().await;
     let (drained, _) = tokio::join!(
         tokio::time::timeout(DRAIN_MAX, app.node.drain()),
         // Clients resend the marks that this does not confirm.

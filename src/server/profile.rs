@@ -38,11 +38,16 @@ fn shared_settings(config: &Config, keys: &TrustedKeys) -> BTreeMap<String, u64>
         json!({ "name": key.name.as_str(), "sha256": hash, "allow": key.rights.0 })
     });
     let agents = config.agents.iter().map(|agent| {
-        json!({
+        let mut settings = json!({
             "name": agent.name, "kind": agent.kind.name(), "serial": agent.kind.is_serial(),
             "stream": agent.is_streamed, "shared": agent.is_shared, "state": agent.kind.has_state(),
             "command": agent.triggers.command, "reply": agent.triggers.reply, "direct": agent.triggers.direct,
-        })
+        });
+        // Without the setting, the hash must equal that of a released node.
+        if agent.has_parts {
+            settings["parts"] = true.into();
+        }
+        settings
     });
     let others = json!({
         "[auth]": access.auth.is_some(),

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_raft::Budget;
+use accord_raft::machine::channel::MESSAGE_PART_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::Sink;
@@ -37,6 +38,7 @@ use crate::delivery::websocket::FLUSH_BYTES_MAX;
 use crate::delivery::websocket::encode_frames;
 use crate::delivery::websocket::text;
 use crate::protocol::close::Close;
+use crate::protocol::request::appends_part;
 
 /// The timeout for each `FLUSH_BYTES_MAX` of a flush. It tolerates clients that read about one kilobyte per second.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,6 +59,8 @@ pub struct Wire<S> {
     stream: WebSocketStream<BudgetedStream<S>>,
     /// Whether a frame was partly written. No other frame may follow it.
     has_partial_frame: bool,
+    /// The limit on a frame without a part.
+    frame_bytes_max: u32,
 }
 
 /// A frame received from the client.
@@ -94,16 +98,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     /// Wraps an upgraded connection. `read` holds the bytes already read after the handshake. Large frames
     /// reserve their memory from `budget`.
     pub async fn new(io: S, read: Vec<u8>, frame_bytes_max: usize, budget: Arc<Budget>) -> Wire<S> {
+        let with_part = frame_bytes_max + MESSAGE_PART_BYTES_MAX;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES.into())
             .write_buffer_size(WRITE_BUFFER_BYTES)
-            .max_frame_size(Some(frame_bytes_max))
-            .max_message_size(Some(frame_bytes_max));
-        let io = BudgetedStream::new(io, budget, READ_BUFFER_BYTES, frame_bytes_max);
+            .max_frame_size(Some(with_part))
+            .max_message_size(Some(with_part));
+        let io = BudgetedStream::new(io, budget, READ_BUFFER_BYTES, with_part);
         let stream = WebSocketStream::from_partially_read(io, read, Role::Server, Some(config));
         Wire {
             stream: stream.await,
             has_partial_frame: false,
+            frame_bytes_max: u32::try_from(frame_bytes_max).unwrap_or(u32::MAX),
         }
     }
 
@@ -111,7 +117,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     pub async fn recv(&mut self) -> Result<Incoming, Fault> {
         let next = self.stream.next().await;
         self.stream.get_mut().finish_frame();
+        let bytes_max = self.frame_bytes_max as usize;
         match next {
+            Some(Ok(frame))
+                if frame.len() > bytes_max && !frame.to_text().is_ok_and(appends_part) =>
+            {
+                Err(Fault::TooBig)
+            }
             Some(Ok(Message::Text(text))) => Ok(Incoming::Text(Text(text))),
             Some(Ok(Message::Binary(_))) => Ok(Incoming::Binary),
             Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {

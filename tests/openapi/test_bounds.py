@@ -42,6 +42,7 @@ RULES = {
     r"completeJob body\.state\.message": "needs the field|cannot have another",
     r"message\.deliver_at": "cannot be scheduled",
     r"putServerAgent body\.(kind|provider|system_prompt|state)": '"provider" is missing|only to a|has shared',
+    r"putServerAgent body\.parts": "only to a model whose",
     r"openDirect body\.(former_)?users": "at least one user|Only an import",
     r"grantInChannel body\.allow": "channels have no agents",
     r"query\.username": "needs a user's token|Another user wrote|does not belong|no such (channel|scheduled)",

@@ -187,12 +187,13 @@ fn count_reply(root: &mut Object, reply: &Frame<'_>) -> Result<(), Error> {
 fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error> {
     // These fields are copied from the change, or removed if it lacks them.
     let replaced: &[&str] = match kind {
-        "edited" => &["message", "data", "edited_at"],
+        "edited" => &["message", "data", "parts", "edited_at"],
         "deleted" => {
             set(message, "message", &"")?;
             set(message, "deleted", &true)?;
             &[
                 "data",
+                "parts",
                 "mentions",
                 "reactions",
                 "edited_at",
@@ -205,6 +206,9 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
         "appended" => {
             let text = get::<String>(message, "message")? + &get::<String>(change, "text")?;
             set(message, "message", &text)?;
+            if let Some(part) = get(change, "part")? {
+                put_part(message, part)?;
+            }
             match get(change, "end")? {
                 true => &["streaming", "interrupted", "failed", "truncated"],
                 false => &[],
@@ -236,6 +240,18 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
     Ok(())
 }
 
+/// Replaces the part with the same id, or adds one.
+fn put_part(message: &mut Object, part: Object) -> Result<(), Error> {
+    let mut parts: Vec<Object> = get(message, "parts")?;
+    let id: String = get(&part, "id")?;
+    let has_id = |known: &Object| get::<String>(known, "id").is_ok_and(|it| it == id);
+    match parts.iter().position(has_id) {
+        Some(at) => parts[at] = part,
+        None => parts.push(part),
+    }
+    set(message, "parts", &parts)
+}
+
 fn get<T: DeserializeOwned + Default>(object: &Object, name: &str) -> Result<T, Error> {
     let json = object.get(name).map(Box::as_ref).map(RawValue::get);
     Ok(json
@@ -251,4 +267,28 @@ fn set(object: &mut Object, name: &str, value: &impl Serialize) -> Result<(), Er
 
 fn spool_failed(error: io::Error) -> Error {
     Error::Io(error).context("cannot use a temporary file (TMPDIR selects another folder)")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_follow_the_changes_during_an_export() {
+        let message = r#"{"message":"","parts":[{"id":"a"}]}"#;
+        let append =
+            |part: Value| json!({"type": "appended", "pos": "1.1", "part": part}).to_string();
+        let mut changes = vec![
+            append(json!({"id": "b"})),
+            append(json!({"id": "a", "n": 2})),
+        ];
+        let parts = |changes: &[String]| {
+            get::<Value>(&changed(message, None, changes).unwrap(), "parts").unwrap()
+        };
+        assert_eq!(parts(&changes), json!([{"id": "a", "n": 2}, {"id": "b"}]));
+        for kind in ["edited", "deleted"] {
+            changes[1] = json!({"type": kind, "pos": "1.2"}).to_string();
+            assert_eq!(parts(&changes), Value::Null);
+        }
+    }
 }

@@ -1,10 +1,12 @@
-//! Writes the parts of a message that a post cannot hold: streamed text, reactions and its deletion.
+//! Writes the content of a message that a post cannot hold: streamed text, parts, reactions and its deletion.
 //!
 //! Every request here can be repeated, so a resumed import simply sends those that may be missing.
 
 use reqwest::Method;
+use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use super::record::Form;
 use super::record::Record;
@@ -21,42 +23,65 @@ use crate::progress::Progress;
 /// The size of an append. Every run must split a text at the same places.
 const APPEND_BYTES: usize = 4 << 10;
 
-/// Appends the text to the open stream `seq`, and ends it.
+#[derive(Default, Serialize)]
+pub struct Append<'a> {
+    pub index: usize,
+    /// An append with a part has no text, so that an older node refuses it instead of dropping the part.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub text: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part: Option<&'a RawValue>,
+    pub end: bool,
+}
+
+/// Appends the text and the parts to the open stream `seq`, and ends it.
 pub async fn append_text(channel: &Channel<'_>, record: &Record, seq: u64) -> Result<(), Error> {
-    let send = async |action: &str, body| {
-        let (path, author) = (
-            channel.message_path(seq),
-            author_query(Some(&record.username)),
-        );
-        let request = Request::write(Method::POST, format!("{path}/{action}{author}")).json(&body);
-        match channel
-            .nodes
-            .fetch::<IgnoredAny>(&record.mark(request))
-            .await
-        {
-            Err(error) if !error.is_trimmed() => Err(error.context(record.location.to_string())),
-            Ok(_) | Err(_) => Ok(()),
-        }
+    let send = async |request: Request| match channel.nodes.fetch::<IgnoredAny>(&request).await {
+        Err(error) if !error.is_trimmed() => Err(error.context(record.location.to_string())),
+        Ok(_) | Err(_) => Ok(()),
     };
-    let mut rest = record.message.as_str();
-    for index in 0_u64.. {
-        let end = (0..=APPEND_BYTES).rfind(|end| rest.is_char_boundary(*end));
-        let text;
-        (text, rest) = rest.split_at(end.unwrap_or(0));
-        let is_end = rest.is_empty() && record.form == Form::Streamed;
-        send(
-            "append",
-            json!({ "index": index, "text": text, "end": is_end }),
-        )
-        .await?;
-        if rest.is_empty() {
+    let (mut parts, mut sent) = (record.parts.iter().peekable(), 0);
+    for index in 0_usize.. {
+        let mut append = Append {
+            index,
+            ..Append::default()
+        };
+        let mut is_last = false;
+        if let Some(part) = parts.next_if(|it| it.after_bytes == sent) {
+            append.part = Some(&*part.json);
+        } else {
+            let until = parts
+                .peek()
+                .map_or(record.message.len(), |it| it.after_bytes);
+            let rest = &record.message[sent..until];
+            let bytes = (0..=APPEND_BYTES).rfind(|end| rest.is_char_boundary(*end));
+            let text = &rest[..bytes.unwrap_or(0)];
+            sent += text.len();
+            is_last = sent == until && parts.peek().is_none();
+            (append.text, append.end) = (Some(text), is_last && record.form == Form::Streamed);
+        }
+        send(stream_request(channel, record, seq, "append").json(&append)).await?;
+        if is_last {
             break;
         }
     }
     match record.form {
-        Form::Interrupted => send("stop", json!({})).await,
+        Form::Interrupted => {
+            send(stream_request(channel, record, seq, "stop").json(&json!({}))).await
+        }
         _ => Ok(()),
     }
+}
+
+pub fn stream_request(channel: &Channel<'_>, record: &Record, seq: u64, action: &str) -> Request {
+    let (path, author) = (
+        channel.message_path(seq),
+        author_query(Some(&record.username)),
+    );
+    record.mark(Request::write(
+        Method::POST,
+        format!("{path}/{action}{author}"),
+    ))
 }
 
 /// Adds the reactions of the records, and deletes those that were deleted. Each record comes with its new seq.

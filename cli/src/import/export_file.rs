@@ -20,6 +20,7 @@ use uuid::Uuid;
 use super::builder::Settings;
 use super::json::syntax_error;
 use super::members::Roles;
+use super::parts;
 use super::record::Contents;
 use super::record::DELETED_TEXT;
 use super::record::Form;
@@ -131,9 +132,12 @@ struct Message {
     message: String,
     reply_to: Option<String>,
     thread: Option<u64>,
+    supersedes: Option<u64>,
     data: Option<Box<RawValue>>,
     #[serde(default)]
     mentions: Vec<String>,
+    #[serde(default)]
+    parts: Vec<parts::ExportedPart>,
     agent: Option<IgnoredAny>,
     edited_at: Option<IgnoredAny>,
     #[serde(default)]
@@ -342,6 +346,7 @@ impl Message {
             Message { deleted: true, .. } => Form::Deleted,
             _ if self.streaming || self.interrupted => Form::Interrupted,
             _ if is_blank || size > Limits::default().message_bytes_max => Form::Streamed,
+            _ if !self.parts.is_empty() => Form::Streamed,
             _ => Form::Posted,
         };
         let timestamp =
@@ -349,6 +354,7 @@ impl Message {
         contents.records.push(Record {
             location,
             username: self.username,
+            parts: parts::convert(self.parts, &self.message, location)?,
             message: match form {
                 Form::Deleted => DELETED_TEXT.to_owned(),
                 _ => self.message,
@@ -357,6 +363,7 @@ impl Message {
             reply_to: self.reply_to,
             seq: Some(self.seq),
             thread: self.thread,
+            supersedes: self.supersedes,
             data: self.data,
             mentions: self.mentions,
             timestamp: timestamp.transpose()?,

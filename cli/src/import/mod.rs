@@ -19,6 +19,7 @@ mod json;
 mod members;
 mod number;
 mod order;
+mod parts;
 mod pass;
 mod pipeline;
 mod plan;

@@ -61,6 +61,15 @@ pub async fn check(
             probe(record, post)
         });
     changes::send_all(channel.nodes, whole.chain(authors), Some(412)).await?;
+    let part = admitted.clone().find_map(|record| {
+        let append = changes::Append {
+            part: Some(&*record.parts.first()?.json),
+            ..changes::Append::default()
+        };
+        let request = changes::stream_request(channel, record, UNUSED_SEQ, "append");
+        let context = format!("{}: parts need feature level 12", record.location);
+        Some((request.json(&append), context))
+    });
     let deleted = admitted
         .filter(|record| record.form == Form::Deleted)
         .take(1);
@@ -71,5 +80,5 @@ pub async fn check(
             context,
         )
     });
-    changes::send_all(channel.nodes, deletion, Some(404)).await
+    changes::send_all(channel.nodes, deletion.chain(part), Some(404)).await
 }

@@ -149,8 +149,8 @@ pub struct Applied {
     pub cancelled: Vec<[u8; 16]>,
     /// The cursors of subscriptions that the batch has moved.
     pub acknowledged: Vec<channel::Acknowledged>,
-    /// The size of the batch's transactions and checkpoints, which the log no longer needs, and of the texts of jobs
-    /// that the batch has removed.
+    /// The size of the batch's transactions, checkpoints and message parts, which the log no longer needs, and of the
+    /// texts of jobs that the batch has removed.
     pub transaction_bytes: usize,
 }
 

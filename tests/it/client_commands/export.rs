@@ -12,6 +12,7 @@ use tokio::process::Command;
 
 use super::{Room, accord, assert_ends, finish, sample, spawn, stdout};
 use crate::backup::Backups;
+use crate::changes;
 use crate::state::{set_and_delete, transact, values};
 use crate::support::{NOBODY, SOON, own_cluster, run, shared};
 
@@ -541,5 +542,33 @@ fn an_export_carries_the_state_and_an_import_keeps_newer_values() {
             "the state is not imported",
         );
         assert!(values(&api, &copy).await.get("0").is_none());
+    });
+}
+
+#[test]
+fn parts_keep_their_places_in_a_copy() {
+    run(60, async {
+        let cluster = shared().await;
+        let (from, to) = (Room::new(cluster).await, Room::new(cluster).await);
+        changes::post(&from.api, &from.channel, json!({ "streaming": true })).await;
+        // The export escapes this character, which doubles its size.
+        let (long, value) = ("🦀".repeat(2_000), "\u{2028}".repeat(20_000) + "\\u2028\n");
+        for (index, text) in ["", "", &long, "é"].into_iter().enumerate() {
+            let part = json!({ "id": index.to_string(), "type": "t", "value": value });
+            let body = json!({ "index": index, "text": text, "part": part, "end": index == 3 });
+            changes::ok(
+                &from.api,
+                &from.channel,
+                "POST",
+                "messages/1/append?username=ada",
+                body,
+            )
+            .await;
+        }
+        let file = stdout(from.run("export", "").await);
+        let split = file.replace(r#""text_offset":4000"#, r#""text_offset":3999"#);
+        assert_ends(&to.run("import -", split).await, 2, "text_offset");
+        stdout(to.run("import - --keep-times", &file).await);
+        assert!(views(&to.api, &to.channel).await == views(&from.api, &from.channel).await);
     });
 }

@@ -8,6 +8,7 @@ use accord_machine::channel::ActFields;
 use accord_machine::channel::ActRejection;
 use accord_machine::channel::Action;
 use accord_machine::channel::AgentMessage;
+use accord_machine::channel::AnswerPlace;
 use accord_machine::channel::ClaimLease;
 use accord_machine::channel::JobDetail;
 use accord_machine::channel::JobInput;
@@ -81,6 +82,13 @@ pub(super) fn serve_take(
 }
 
 impl Node {
+    /// Waits until a leader offers a job of `topic`, without taking it. Returns `false` at the deadline.
+    pub async fn peek_job(&self, topic: Topic, deadline: Instant) -> bool {
+        let groups = self.groups();
+        let offer = offers::wait(self.ctx(), &groups.timers.offers, topic, deadline).await;
+        offer.is_some()
+    }
+
     /// Waits for a job that a leader has routed to the workers of `topic`. Returns `None` at the deadline. Unless the
     /// caller claims the job, its leader offers it again after a few seconds.
     pub async fn next_job(&self, topic: Topic, deadline: Instant) -> Option<JobTicket> {
@@ -183,8 +191,11 @@ impl Node {
         };
         let lease = self.lease_hash(channel, Uuid::from_bytes(detail.id), held.lease);
         let fingerprint = fingerprint(&lease, held.lease, action, &fields);
+        fields.question = self.place_question(held, action).await?;
         if let JobAction::Fail { .. } = action {
-            fields.steps.clear();
+            if !std::mem::take(&mut fields.steps).is_empty() {
+                self.require_level(STEPS_LEVEL).await?;
+            }
             fields.is_failed = self.feature_level() >= STEPS_LEVEL;
         }
         let act = |action| Act {
@@ -207,7 +218,11 @@ impl Node {
             },
             JobAction::Append { index, text } => {
                 if index == 0 && detail.work.terms.is_streamed && detail.work.answer.is_none() {
-                    let open = act(Action::Open(message(AgentText::default(), Role::Answer)));
+                    let mut open = act(Action::Open(message(AgentText::default(), Role::Answer)));
+                    if open.fields.part.take().is_some() {
+                        // An append that is refused for its level must leave no empty reply.
+                        self.require_level(STEPS_LEVEL).await?;
+                    }
                     self.execute(channel, &open).await?;
                 }
                 Action::Append { index, text }
@@ -302,6 +317,37 @@ impl Node {
     /// Returns the number of jobs that wait on this node for a worker.
     pub fn unclaimed_jobs(&self) -> usize {
         self.groups().timers.unclaimed_jobs()
+    }
+
+    /// Returns the current end of the job's streamed reply, if the action asks a question.
+    async fn place_question(
+        &self,
+        held: &HeldJob,
+        action: JobAction<'_>,
+    ) -> Result<Option<AnswerPlace>, WriteError> {
+        let asks = matches!(action, JobAction::Wait { question, .. } if question.is_some());
+        if !asks || self.feature_level() < STEPS_LEVEL {
+            return Ok(None);
+        }
+        let (channel, work) = (&held.channel, &held.detail.work);
+        let mut answer = work.answer;
+        // The copy of the job may be older than its first append.
+        if answer.is_none() && work.terms.is_streamed {
+            let found = self.job_detail(channel, held.lease.seq, false, Consistency::Linearizable);
+            let found = Box::pin(found).await.map_err(not_read)?;
+            answer = found.and_then(|it| it.work.answer);
+        }
+        let Some(seq) = answer else {
+            return Ok(Some(AnswerPlace::default()));
+        };
+        let page = self.read_stored(channel, seq, None, Consistency::Linearizable);
+        let page = page.await.map_err(|_| WriteError::NoLeader)?;
+        let place = page.messages.first().map(|answer| AnswerPlace {
+            seq,
+            offset: answer.body.encode_utf16().count(),
+            parts: answer.parts().len(),
+        });
+        Ok(Some(place.unwrap_or_default()))
     }
 
     async fn claim_lease(

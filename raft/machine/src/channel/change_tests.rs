@@ -182,6 +182,7 @@ fn append(seq: u64, index: u64, text: &str, is_end: bool) -> Command<'_> {
         author: "ada",
         index,
         text,
+        fields: AppendFields::default(),
         is_end,
     })
 }
@@ -511,8 +512,9 @@ fn a_trim_deletes_large_rows_in_bounded_steps_and_no_kind_runs_ahead() {
     for left in [32, 16, 0] {
         let trim = Command::Trim(Trim { through: MESSAGES });
         assert!(channel.run::<Trim>(trim).unwrap().has_more);
-        for tag in &keys::MESSAGE_TAGS[..3] {
-            assert_eq!(rows_left(&channel, *tag), left, "tag {tag}");
+        let message_tag = keys::message(0)[0];
+        for tag in [keys::TEXT_TAG, message_tag, keys::USER_REACTIONS_TAG] {
+            assert_eq!(rows_left(&channel, tag), left, "tag {tag}");
         }
     }
     let trim = Command::Trim(Trim { through: MESSAGES });
@@ -629,6 +631,7 @@ fn a_reused_index_fails_the_appends_behind_it_on_its_socket() {
             author: "ada",
             index,
             text,
+            fields: AppendFields::default(),
             is_end: false,
         };
         let result = channel.change(Command::SocketAppend(SocketAppend {
@@ -659,6 +662,7 @@ fn a_repeat_that_was_not_compared_fails_the_appends_behind_it() {
             author: "ada",
             index,
             text,
+            fields: AppendFields::default(),
             is_end: false,
         };
         Command::SocketAppend(SocketAppend {

@@ -76,14 +76,17 @@ impl Client {
         match change.kind.clone() {
             ChangeKind::Edited {
                 text,
+                parts,
                 data,
                 edited_ms,
                 ..
             } => {
                 (message.body, details.data, details.edited_ms) = (text, data, Some(edited_ms));
+                details.parts = parts;
             }
             ChangeKind::Restarted { edited_ms } => {
                 (message.body, details.edited_ms) = (Text::default(), Some(edited_ms));
+                details.parts.list.clear();
             }
             ChangeKind::Deleted | ChangeKind::ReplyDeleted(_) => {
                 message.body = Text::default();
@@ -95,6 +98,7 @@ impl Client {
                     ..
                 } = **details;
                 **details = Details {
+                    turn: details.turn,
                     thread,
                     replies,
                     updated,
@@ -129,10 +133,18 @@ impl Client {
             }
             ChangeKind::Appended {
                 text,
+                parts,
                 marks,
                 is_end,
                 ..
             } => {
+                for part in parts.list {
+                    let list = &mut details.parts.list;
+                    match list.iter_mut().find(|it| it.rank == part.rank) {
+                        Some(known) => *known = part,
+                        None => list.push(part),
+                    }
+                }
                 details.marks = marks;
                 message.body = format!("{}{text}", message.body).into();
                 details.is_streaming = !is_end;

@@ -6,6 +6,7 @@ use super::Message;
 use super::change_keys::ChangeKey;
 use super::message_row::MessageRow;
 use super::ops::{Action, Append, Checked, Command, Post, SocketAppend, Transact};
+use super::parts::{NewPart, PART_OVERHEAD_BYTES};
 use super::tally::{MESSAGE_OVERHEAD_BYTES, REACTION_OVERHEAD_BYTES};
 use super::values::results::ResultKey;
 use super::values::{StateWrite, Transaction};
@@ -54,7 +55,8 @@ impl Command<'_> {
             ..demand(self.message_bytes().unwrap_or(0), state_bytes)
         };
         if let Some(append) = self.append() {
-            return (!append.text.is_empty()).then(|| demand(append.text.len() as u64, 0));
+            let bytes = append_bytes(append.text, append.fields.part);
+            return (bytes > 0).then(|| demand(bytes, 0));
         }
         match self {
             // The message was counted when it was scheduled.
@@ -71,7 +73,7 @@ impl Command<'_> {
                 }
                 Action::Append { text, .. } => Some(Demand {
                     is_refusable: false,
-                    ..demand(text.len() as u64, 0)
+                    ..demand(append_bytes(text, act.fields.part), 0)
                 }),
                 _ => Some(reply(act.state_bytes())),
             },
@@ -188,8 +190,13 @@ impl Replacement {
         message.username.as_bytes() == self.author.as_bytes()
             && new_text <= text
             && new_data <= data
-            && new_text + new_data < text + data
+            && new_text + new_data < text + data + message.parts_bytes() as u64
     }
+}
+
+/// Counts every part as new. The next measurement of the channel corrects that for a replacement.
+fn append_bytes(text: &str, part: Option<NewPart<'_>>) -> u64 {
+    (text.len() + part.map_or(0, |it| it.json.len() + PART_OVERHEAD_BYTES)) as u64
 }
 
 fn stores_value(transaction: &Transaction) -> bool {

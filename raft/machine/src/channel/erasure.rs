@@ -1,7 +1,7 @@
 //! Finds the texts in the log that no read needs any more, and removes them (docs/adr/0038).
 //!
 //! To *blank* an entry is to encode it again with those texts empty. Every command keeps its slot and its other
-//! fields, so index rows stay valid. Transactions are always emptied, because the rows hold the state.
+//! fields, so index rows stay valid. Transactions and messages' parts are always emptied, because rows hold them.
 //!
 //! Invariants:
 //! - The result depends only on the entry and the rows, and a text that is unneeded stays so. Replicas with the

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::keys;
 use super::message::{ChangeKind, Message};
 use super::ops::{Command, Content};
+use super::parts::PartRank;
 use crate::batch::{Batch, COMMANDS_PER_BATCH_MAX};
 use crate::{DecodeError, MachineError, Pos, Row, View, codec};
 
@@ -58,9 +59,17 @@ pub struct ChangeRecord {
 pub enum RecordKind {
     Edited,
     Deleted,
-    Reaction { count: u32 },
-    Appended { index: u64, is_end: bool },
-    Interrupted { index: u64 },
+    Reaction {
+        count: u32,
+    },
+    Appended {
+        index: u64,
+        part: PartRank,
+        is_end: bool,
+    },
+    Interrupted {
+        index: u64,
+    },
     Trimmed,
     Restarted,
 }
@@ -72,7 +81,16 @@ impl RecordKind {
             ChangeKind::Edited { .. } => RecordKind::Edited,
             ChangeKind::Deleted | ChangeKind::ReplyDeleted(_) => RecordKind::Deleted,
             ChangeKind::Reaction { count, .. } => RecordKind::Reaction { count },
-            ChangeKind::Appended { index, is_end, .. } => RecordKind::Appended { index, is_end },
+            ChangeKind::Appended {
+                index,
+                ref parts,
+                is_end,
+                ..
+            } => RecordKind::Appended {
+                index,
+                part: parts.first_rank(),
+                is_end,
+            },
             ChangeKind::Interrupted { index } => RecordKind::Interrupted { index },
             ChangeKind::Trimmed => RecordKind::Trimmed,
             ChangeKind::Restarted { .. } => RecordKind::Restarted,
@@ -343,6 +361,7 @@ mod tests {
             seq: 6,
             kind: RecordKind::Appended {
                 index: 9,
+                part: PartRank::default(),
                 is_end: true,
             },
         };

@@ -38,6 +38,8 @@
 //! | State | `21` seq u64 BE, name hash (16 bytes) | the size and revision of a job's step, see `agenda/steps.rs` |
 //! | State | `22` seq u64 BE, name hash (16 bytes) | the name and value of that step |
 //! | State | `24` slot u8 | the end of a subscription's last pushed batch, see `ops/pin_batch.rs` |
+//! | State | `25` seq u64 BE, rank u32 BE | a part of a message, see `parts.rs` |
+//! | State | `26` seq u64 BE, id hash (16 bytes) | the rank of that part |
 //! | Index | seq u64 BE | index row of a batch that starts with a message |
 //! | Index | seq u64 BE, change u64 BE | index row of a batch that starts with a change |
 //!
@@ -84,10 +86,14 @@ const MENTIONED_TAG: u8 = 0x20;
 pub(super) const STEP_HEADER_TAG: u8 = 0x21;
 pub(super) const STEP_TEXT_TAG: u8 = 0x22;
 const PINNED_BATCH_TAG: u8 = 0x24;
+pub(super) const PART_TAG: u8 = 0x25;
+pub(super) const PART_ID_TAG: u8 = 0x26;
 /// The tags of the rows that are deleted when their message is trimmed. The largest rows come first, because
 /// they limit how many of the others a trim reads.
-pub(super) const MESSAGE_TAGS: [u8; 7] = [
+pub(super) const MESSAGE_TAGS: [u8; 9] = [
     TEXT_TAG,
+    PART_TAG,
+    PART_ID_TAG,
     MESSAGE_TAG,
     USER_REACTIONS_TAG,
     REPLY_TAG,
@@ -96,7 +102,7 @@ pub(super) const MESSAGE_TAGS: [u8; 7] = [
     MENTIONS_TAG,
 ];
 
-/// The hash of a username and an idempotency key, or of a step's name.
+/// The hash of a username and an idempotency key, of a step's name, or of a part's id.
 pub(super) type KeyHash = [u8; 16];
 
 /// Whether a key belongs to the Raft layer, the head, a session, an index of keys or the copying of bans. These rows
@@ -242,6 +248,14 @@ pub fn is_message_row(key: &[u8]) -> bool {
 
 pub(super) fn text(seq: u64, number: u32) -> Vec<u8> {
     numbered(TEXT_TAG, seq, &number.to_be_bytes())
+}
+
+pub(super) fn part(seq: u64, rank: u32) -> Vec<u8> {
+    numbered(PART_TAG, seq, &rank.to_be_bytes())
+}
+
+pub(super) fn part_id(seq: u64, id: &KeyHash) -> Vec<u8> {
+    numbered(PART_ID_TAG, seq, id)
 }
 
 pub(super) fn user_reactions(seq: u64, user: &str) -> Vec<u8> {

@@ -7,6 +7,7 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
+use super::parts::{MessagePart, Parts};
 use super::values::StateSnapshot;
 use crate::directory::STEPS_LEVEL;
 use crate::{Pos, Text, codec, optional_fields};
@@ -36,9 +37,11 @@ pub struct Details {
     pub mentions: Option<Text>,
     /// A JSON object on one line.
     pub data: Option<Text>,
+    pub turn: Turn,
     /// The `seq` of the thread's root, if the message is a reply in a thread.
     pub thread: Option<u64>,
     pub replies: Option<Replies>,
+    pub parts: Parts,
     /// In order of first use.
     pub reactions: Vec<Reaction>,
     pub edited_ms: Option<u64>,
@@ -62,11 +65,39 @@ optional_fields! {
     }
 }
 
+optional_fields! {
+    /// The links of a message within a conversation with an agent. No edit or deletion changes them.
+    #[derive(Copy)]
+    pub struct Turn {
+        /// The `seq` of the first of the author's messages that this one replaces.
+        [level STEPS_LEVEL, tag 1] supersedes: Option<u64>,
+        [level STEPS_LEVEL, tag 2] question: Option<QuestionOrigin>,
+    }
+}
+
+/// The job that has asked a question.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct QuestionOrigin {
+    pub job: [u8; 16],
+    pub answer: AnswerPlace,
+}
+
+/// The end of a job's streamed reply at the time of a question. All fields are 0 if it had none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct AnswerPlace {
+    pub seq: u64,
+    /// The length of the text, in UTF-16 code units.
+    pub offset: usize,
+    pub parts: usize,
+}
+
 impl Encode for Details {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         codec::encode_added(self.mentions.as_ref(), self.data.as_ref(), encoder)?;
+        self.turn.encode(encoder)?;
         let replies = ThreadRole::from(self.replies);
-        (self.thread, replies, &self.reactions, self.edited_ms).encode(encoder)?;
+        (self.thread, replies, &self.parts).encode(encoder)?;
+        (&self.reactions, self.edited_ms).encode(encoder)?;
         self.marks.encode(encoder)?;
         (self.is_deleted, self.is_streaming, self.is_interrupted).encode(encoder)?;
         (self.updated, self.text_updated).encode(encoder)
@@ -76,14 +107,17 @@ impl Encode for Details {
 impl<C> Decode<C> for Details {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
         let (mentions, data) = codec::decode_added(decoder, Text::decode)?;
-        let (thread, role, reactions, edited_ms) = Decode::decode(decoder)?;
+        let turn = Turn::decode(decoder)?;
+        let (thread, role, parts, reactions, edited_ms) = Decode::decode(decoder)?;
         let (marks, is_deleted, is_streaming, is_interrupted) = Decode::decode(decoder)?;
         let (updated, text_updated) = Decode::decode(decoder)?;
         Ok(Details {
             mentions,
             data,
+            turn,
             thread,
             replies: ThreadRole::replies(role),
+            parts,
             reactions,
             edited_ms,
             marks,
@@ -192,6 +226,15 @@ impl Message {
         self.details.as_ref()?.data.as_ref()
     }
 
+    #[must_use]
+    pub fn parts(&self) -> &[MessagePart] {
+        self.details.as_ref().map_or(&[], |it| &it.parts.list)
+    }
+
+    pub(super) fn parts_bytes(&self) -> usize {
+        self.details.as_ref().map_or(0, |it| it.parts.bytes())
+    }
+
     /// See [`Details::mentions`].
     #[must_use]
     pub fn mentions(&self) -> Option<&str> {
@@ -201,6 +244,11 @@ impl Message {
     #[must_use]
     pub fn thread(&self) -> Option<u64> {
         self.details.as_ref()?.thread
+    }
+
+    #[must_use]
+    pub fn turn(&self) -> Turn {
+        self.details.as_ref().map(|it| it.turn).unwrap_or_default()
     }
 
     #[must_use]
@@ -243,7 +291,8 @@ impl Message {
             .sum();
         let data = self.data().map_or(0, |data| data.as_bytes().len());
         let mentions = self.mentions().map_or(0, str::len);
-        self.username.as_bytes().len() + self.body.as_bytes().len() + data + keys + mentions
+        let details = data + keys + mentions + self.parts_bytes();
+        self.username.as_bytes().len() + self.body.as_bytes().len() + details
     }
 }
 
@@ -258,9 +307,10 @@ pub struct Change {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum ChangeKind {
-    /// Holds the whole new text and data.
+    /// Holds the whole new text, parts and data.
     Edited {
         text: Text,
+        parts: Parts,
         data: Option<Text>,
         marks: Marks,
         edited_ms: u64,
@@ -275,6 +325,8 @@ pub enum ChangeKind {
     },
     Appended {
         index: u64,
+        /// At most one, which follows the text.
+        parts: Parts,
         text: Text,
         marks: Marks,
         is_end: bool,
@@ -325,9 +377,11 @@ impl Change {
     pub fn text_bytes(&self) -> usize {
         let size = |text: &Text| text.as_bytes().len();
         match &self.kind {
-            ChangeKind::Edited { text, data, .. } => size(text) + data.as_ref().map_or(0, size),
+            ChangeKind::Edited {
+                text, parts, data, ..
+            } => size(text) + parts.bytes() + data.as_ref().map_or(0, size),
             ChangeKind::Reaction { key, username, .. } => size(key) + size(username),
-            ChangeKind::Appended { text, .. } => size(text),
+            ChangeKind::Appended { text, parts, .. } => size(text) + parts.bytes(),
             ChangeKind::State { writes, .. } => {
                 let sizes = writes
                     .iter()

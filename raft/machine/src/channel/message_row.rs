@@ -15,8 +15,10 @@ use accord_types::{Order, Table};
 use bincode::{Decode, Encode};
 
 use super::message::{Marks, Message, Reaction, ThreadRole};
+use super::parts::{PartTotals, Parts};
 use super::{keys, mentions};
-use crate::{MachineError, Overlay, Pos, Text, View, codec};
+use crate::directory::STEPS_LEVEL;
+use crate::{MachineError, Overlay, Pos, Text, View, codec, optional_fields};
 
 /// The maximum size of a body that is stored in the message row.
 const INLINE_BYTES_MAX: usize = 1_024;
@@ -68,10 +70,19 @@ pub(super) struct Stream {
     pub(super) marks: Marks,
     /// The number of accepted appends.
     pub(super) next_index: u64,
+    pub(super) parts: PartTotals,
     /// The size of the whole text.
     pub(super) bytes: u64,
+    pub(super) fields: StreamFields,
     chunks: u32,
     tail: String,
+}
+
+optional_fields! {
+    pub(super) struct StreamFields {
+        /// The index of the last append that asked to empty the reply first.
+        [level STEPS_LEVEL, tag 1] restart_index: Option<u64>,
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
@@ -107,6 +118,9 @@ impl Stream {
     pub(super) fn append(&mut self, rows: &mut Overlay<'_>, seq: u64, text: &str) {
         self.next_index += 1;
         self.bytes += text.len() as u64;
+        if self.parts.count > 0 {
+            self.parts.text_units += text.encode_utf16().count() as u64;
+        }
         self.tail.push_str(text);
         if self.tail.len() >= CHUNK_BYTES_MIN {
             self.chunks += 1;
@@ -159,6 +173,22 @@ impl MessageRow {
     /// Returns the marks of a streamed reply. Any other reply has them in its log entry.
     pub(super) fn marks(&self) -> Marks {
         self.stream.as_ref().map(|it| it.marks).unwrap_or_default()
+    }
+
+    pub(super) fn restart_index(&self) -> Option<u64> {
+        self.stream.as_ref()?.fields.restart_index
+    }
+
+    pub(super) fn part_count(&self) -> u32 {
+        self.part_totals().count
+    }
+
+    pub(super) fn part_totals(&self) -> PartTotals {
+        self.stream.as_ref().map(|it| it.parts).unwrap_or_default()
+    }
+
+    pub(super) fn parts(&self, view: &dyn View, seq: u64) -> Result<Parts, MachineError> {
+        self.part_totals().read(view, seq)
     }
 
     /// Returns whether the text of the append at `pos` is still a part of the message.
@@ -223,6 +253,7 @@ impl MessageRow {
         message.body = body.text;
         let details = message.details.get_or_insert_default();
         details.data = body.data;
+        details.parts = self.parts(view, message.seq)?;
         if self.is_deleted {
             details.mentions = None;
         } else if self.body != BodyPlace::Log {

@@ -33,6 +33,7 @@ mod merged_search;
 mod message;
 mod message_row;
 mod ops;
+mod parts;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 mod preview;
@@ -89,9 +90,11 @@ pub use keys::{is_idempotency_row, is_message_row};
 pub use logical_hash::LogicalHash;
 pub use merged_search::{MATCH_BYTES_MAX, Matches, MergedSearch, SearchKey, SearchQuery};
 pub use message::{
-    Change, ChangeKind, Committed, DeletedReply, Details, Event, Marks, Message, Reaction, Replies,
+    AnswerPlace, Change, ChangeKind, Committed, DeletedReply, Details, Event, Marks, Message,
+    QuestionOrigin, Reaction, Replies, Turn,
 };
 pub use ops::*;
+pub use parts::{MESSAGE_PART_BYTES_MAX, MESSAGE_PARTS_MAX, MessagePart, NewPart, PartRank, Parts};
 pub use preview::{LastMessage, PREVIEW_BYTES_MAX};
 pub use replay::Included;
 pub use restore::adapt_restored;

@@ -10,11 +10,11 @@ use crate::{MachineError, Pos};
 /// The size to which a preview's text is cut, and above which it has no data.
 pub const PREVIEW_BYTES_MAX: usize = 1_024;
 
-/// A message without its reactions and mentions.
+/// A message without its reactions, mentions and parts.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LastMessage {
     pub message: Message,
-    /// Whether text or data is missing.
+    /// Whether text, parts or data are missing.
     pub is_shortened: bool,
 }
 
@@ -46,6 +46,7 @@ impl History<'_> {
         message.body = start.into();
         if let Some(details) = &mut message.details {
             (details.reactions, details.mentions) = (Vec::new(), None);
+            is_shortened |= !std::mem::take(&mut details.parts.list).is_empty();
             is_shortened |= (details.data.take_if(|it| it.len() > PREVIEW_BYTES_MAX)).is_some();
         }
         let message = message.detached();

@@ -3,6 +3,7 @@
 //! A replay sends messages in their current form, and skips the changes that are superseded:
 //! - every change of a deleted message, except its deletion;
 //! - every edit and every appended text before a message's last edit or restart;
+//! - every version of a part, except its last;
 //! - every change of a trimmed message, and every trim except the last;
 //! - every write to a state key, except its last.
 //!
@@ -23,6 +24,7 @@ use super::index::{ChangeRecord, IndexRow, RecordKind, index_from, visit_command
 use super::message::{Change, ChangeKind, Committed, Marks};
 use super::message_row::MessageRow;
 use super::ops::{Action, Checked, Command, SocketAppend};
+use super::parts::{Parts, ReplayedParts};
 use crate::{MachineError, Pos, Text};
 
 /// The maximum number of index rows that one page examines. It bounds the work for a page whose changes are all
@@ -64,7 +66,11 @@ impl Included {
 }
 
 /// The rows of the messages that a page's changes refer to.
-type Targets = BTreeMap<u64, MessageRow>;
+#[derive(Default)]
+struct Targets {
+    rows: BTreeMap<u64, MessageRow>,
+    parts: ReplayedParts,
+}
 
 impl History<'_> {
     /// Returns one page of the messages after `after`, without changes.
@@ -129,7 +135,7 @@ impl History<'_> {
         let first_seq = after.seq.saturating_add(1).max(self.head.oldest());
         // Collect the changes first. They and the messages are then cut to one page together.
         let (mut all, mut changes_limit) = (Committed::empty(after), limit);
-        let mut targets = Targets::new();
+        let mut targets = Targets::default();
         let mut examined = 0;
         'rows: while all.through < self.head.pos() && examined < INDEX_ROWS_MAX {
             let from = all.through.next_change().max(self.head.floor());
@@ -210,7 +216,7 @@ impl History<'_> {
         if seq < self.head.oldest() {
             return Ok(None);
         }
-        let target = match targets.entry(seq) {
+        let target = match targets.rows.entry(seq) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => unknown
                 .insert(MessageRow::find(self.view, seq)?.ok_or(MachineError::Row("message"))?),
@@ -235,6 +241,7 @@ impl History<'_> {
                     .ok_or(MachineError::Row("message"))?;
                 change(ChangeKind::Edited {
                     text: body.text,
+                    parts: target.parts(self.view, seq)?,
                     data: body.data,
                     marks,
                     edited_ms,
@@ -257,20 +264,29 @@ impl History<'_> {
                     count,
                 })
             }
-            (RecordKind::Appended { index, is_end }, _) if target.keeps_append_at(pos) => {
+            (
+                RecordKind::Appended {
+                    index,
+                    part,
+                    is_end,
+                },
+                _,
+            ) if target.keeps_append_at(pos) => {
                 let text = command()?.text;
                 change(ChangeKind::Appended {
                     index,
+                    parts: targets.parts.of_append(self.view, seq, index, part)?,
                     text,
                     marks,
                     is_end,
                 })
             }
             // The edit replaces the text, but the client still has to learn that the stream ended.
-            (RecordKind::Appended { index, is_end }, _) => {
+            (RecordKind::Appended { index, is_end, .. }, _) => {
                 let text = Text::default();
                 change(ChangeKind::Appended {
                     index,
+                    parts: Parts::default(),
                     text,
                     marks,
                     is_end,

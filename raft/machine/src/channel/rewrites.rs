@@ -24,7 +24,8 @@ pub fn has_stream_rewrites(payload: &[u8]) -> bool {
     })
 }
 
-/// The end of a stream joins its pieces into one row, and an edit of only the data writes the old text again.
+/// The end of a stream joins its pieces into one row, and an edit of only the data writes the old text again. A job's
+/// new text moves the parts of its reply.
 fn rewrites(command: &Command<'_>) -> bool {
     match command {
         Command::Edit(edit) | Command::CheckedEdit(Checked(edit)) => edit.text.is_none(),
@@ -32,20 +33,14 @@ fn rewrites(command: &Command<'_>) -> bool {
         | Command::CheckedAppend(Checked(append))
         | Command::SocketAppend(SocketAppend { append, .. }) => append.is_end,
         Command::Stop(_) | Command::ExpireStream(_) | Command::Cancel(_) => true,
-        Command::Act(act) => matches!(
-            *act.action,
-            Action::Complete {
-                keeps_text: true,
-                ..
-            }
-        ),
+        Command::Act(act) => matches!(*act.action, Action::Complete { .. }),
         _ => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Append, Edit, ExpireStream, Stop};
+    use super::super::{Append, AppendFields, Edit, ExpireStream, Stop};
     use super::*;
 
     #[test]
@@ -64,6 +59,7 @@ mod tests {
                 author: "ann",
                 index: 0,
                 text: "",
+                fields: AppendFields::default(),
                 is_end: is_rewrite,
             };
             let commands = [

@@ -90,6 +90,7 @@ impl Size {
         let texts = message.username.as_bytes().len()
             + message.body.as_bytes().len()
             + data
+            + message.parts_bytes()
             + message.mentions().map_or(0, str::len);
         let reactions = message.reactions().iter().map(|reaction| {
             u64::from(reaction.count) * (reaction.key.len() as u64 + REACTION_OVERHEAD_BYTES)

@@ -1,6 +1,8 @@
 //! Leases, waits and the replies of jobs.
 
+mod parts;
 mod steps;
+mod turns;
 
 use accord_types::Order;
 use proptest::prelude::*;
@@ -542,6 +544,7 @@ fn cancelling_stopping_and_deleting_end_both_the_job_and_its_reply() {
             author: "bot",
             index,
             text: "!",
+            fields: AppendFields::default(),
             is_end,
         };
         let refused = channel.run::<Append<'_>>(Command::Append(by_user));

@@ -39,6 +39,7 @@ optional_fields! {
         [level STEPS_LEVEL, tag 1] attempts_max: Option<u32>,
         [level STEPS_LEVEL, tag 2] backoff_max_ms: Option<u64>,
         [level STEPS_LEVEL, tag 3] is_serial: bool,
+        [level STEPS_LEVEL, tag 4] has_parts: bool,
     }
 }
 
@@ -181,8 +182,11 @@ mod tests {
             attempts_max: Some(30),
             backoff_max_ms: Some(40),
             is_serial: true,
+            has_parts: true,
         };
-        let fields = [0xff, 12, 1, 1, 30, 0xff, 12, 2, 1, 40, 0xff, 12, 3, 1];
+        let fields = [
+            0xff, 12, 1, 1, 30, 0xff, 12, 2, 1, 40, 0xff, 12, 3, 1, 0xff, 12, 4, 1,
+        ];
         let bytes = codec::encode(&definition);
         assert_eq!(bytes, [&start[..], &fields, &end].concat());
         assert_eq!(codec::decode(&bytes), Ok(definition));

@@ -9,7 +9,7 @@ use crate::support::{options, run};
 async fn socket_of(api: &Api) -> Socket {
     let mut socket = api.connect_raw("/api/connect", &[RICH]).await.unwrap();
     let hello = next_frame(&mut socket).await;
-    assert_eq!(hello["features"], json!(["read", "readiness"]));
+    assert_eq!(hello["features"], json!(["read", "readiness", "parts"]));
     socket
 }
 

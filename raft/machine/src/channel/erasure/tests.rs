@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::channel::Extended;
 use crate::channel::{
-    Append, Checked, Delete, Edit, Extras, History, PageLimit, Post, Schedule, SocketAppend, Trim,
-    Unschedule,
+    Append, AppendFields, Checked, Delete, Edit, Extras, History, NewPart, PageLimit, Post,
+    Schedule, SocketAppend, Trim, Unschedule,
 };
 use crate::directory::tasks::Fence;
 use crate::testing::{Rows, encode_part};
@@ -73,6 +73,12 @@ fn command(action: Action, head: u64, text: &str) -> Command<'_> {
         expected_head: None,
         reply_to: None,
     };
+    let part = |back: u64| AppendFields {
+        part: (back + head).is_multiple_of(2).then_some(NewPart {
+            id: "a",
+            json: "<part>",
+        }),
+    };
     match action {
         Action::Post {
             is_streaming,
@@ -107,6 +113,7 @@ fn command(action: Action, head: u64, text: &str) -> Command<'_> {
                     author,
                     index,
                     text,
+                    fields: part(back),
                     is_end,
                 },
                 socket: 1,
@@ -119,6 +126,7 @@ fn command(action: Action, head: u64, text: &str) -> Command<'_> {
                 author,
                 index,
                 text,
+                fields: part(back),
                 is_end,
             }))
         }
@@ -127,6 +135,7 @@ fn command(action: Action, head: u64, text: &str) -> Command<'_> {
             author,
             index,
             text,
+            fields: part(back),
             is_end,
         }),
         Action::Trim(back) => Command::Trim(Trim { through: seq(back) }),
@@ -222,6 +231,7 @@ proptest! {
             prop_assert_eq!(plain.canonical_log(), erasing.canonical_log());
             let visible = format!("{:?}", plain.messages());
             let stored: String = erasing.rows.log.values().map(|payload| String::from_utf8_lossy(payload)).collect();
+            prop_assert!(!stored.contains("<part>"));
             for text in &texts {
                 prop_assert!(visible.contains(text) || !stored.contains(text), "{text} is still stored");
             }

@@ -9,16 +9,20 @@ use std::collections::BTreeMap;
 use bincode::{BorrowDecode, Decode, Encode};
 
 use super::change::or_reject;
-use super::{Append, ChangeRejection, ChannelOp, Content, Extras, State};
+use super::{
+    Append, AppendFields, ChangeRejection, ChannelOp, Content, Extras, STREAM_BYTES_MAX, State,
+};
 use crate::channel::agenda::{
     self, DRAFT_APPENDS_MAX, JobRow, LeaseHash, Outcome, Question, RELEASES_MAX, Stage, StepWrites,
     Usage, WAITS_MAX, Work,
 };
 use crate::channel::message::Marks;
 use crate::channel::message_row::Body;
+use crate::channel::parts::NewPart;
 #[cfg(feature = "planted-bugs")]
 use crate::channel::planted::is_unfenced;
 use crate::channel::values::{StateRejection, Transaction};
+use crate::channel::{AnswerPlace, QuestionOrigin};
 use crate::directory::{STEPS_LEVEL, WORK_LEVEL};
 use crate::{ApplyResult, MachineError, Operation, Text, codec, optional_fields};
 
@@ -52,6 +56,11 @@ optional_fields! {
         /// These two become the reply's [`Marks`].
         [level STEPS_LEVEL, tag 4] is_failed: bool,
         [level STEPS_LEVEL, tag 5] is_truncated: bool,
+        /// The part of an append.
+        [level STEPS_LEVEL, tag 6] part: Option<NewPart<'a>>,
+        /// Whether a new append first empties the streamed reply, because the agent has retracted some of it.
+        [level STEPS_LEVEL, tag 7] restarts: bool,
+        [level STEPS_LEVEL, tag 16] question: Option<AnswerPlace>,
     }
 }
 
@@ -146,6 +155,8 @@ pub enum ActRejection {
     StepsFull,
     #[error("the job was released too often")]
     TooManyReleases,
+    #[error("only a streamed reply can have parts or restart")]
+    NotStreamed,
 }
 
 impl Operation for Act<'_> {
@@ -243,6 +254,10 @@ impl ChannelOp for Act<'_> {
                 ..Extras::default()
             },
             was_scheduled: false,
+            question: self.fields.question.map(|answer| QuestionOrigin {
+                job: self.job,
+                answer,
+            }),
             marks: self.fields.marks(),
         })
     }
@@ -266,6 +281,7 @@ impl ChannelOp for Act<'_> {
 
     fn clear_state(&mut self) {
         self.fields.steps.clear();
+        self.fields.part = None;
         (self.fields.key, self.fields.detail) = (None, None);
         match &mut *self.action {
             Action::Heartbeat { checkpoint, .. }
@@ -442,9 +458,12 @@ impl Act<'_> {
         }
         let draft_offset = match held.work.terms.is_streamed {
             true => or_reject!(
-                held.append_to_stream(state, expected - index, text)?
+                held.append_to_stream(state, expected - index, text, &self.fields)?
                     .map(|()| None)
             ),
+            false if self.fields.part.is_some() || self.fields.restarts => {
+                return Ok(Err(ActRejection::NotStreamed));
+            }
             false => or_reject!(held.append_to_draft(state, expected - index, text)?),
         };
         let slack_ms = SLACK_MS_MAX.min(held.work.terms.lease_ms / 8);
@@ -474,15 +493,25 @@ impl Held {
         state: &mut State<'_, '_>,
         back: u64,
         text: &str,
+        fields: &ActFields<'_>,
     ) -> Result<Result<(), ActRejection>, MachineError> {
         let Some(seq) = self.work.answer else {
             return Ok(Err(ActRejection::Skipped { expected: 0 }));
         };
+        let index = state.answer_appends(seq)?.saturating_sub(back);
+        // Only a ban can reject an append to the emptied reply.
+        if fields.restarts
+            && !state.is_banned(&self.row.agent)?
+            && !state.restart_answer_at(seq, index)?
+        {
+            return Ok(Err(ActRejection::IndexReused));
+        }
         let append = Append {
             seq,
             author: &self.row.agent,
-            index: state.answer_appends(seq)?.saturating_sub(back),
+            index,
             text,
+            fields: AppendFields { part: fields.part },
             is_end: false,
         };
         Ok(match append.add_checked(state, None)? {
@@ -538,6 +567,8 @@ impl Held {
         let ask = |it: &AgentMessage<'_>| add(state, it).map(|seq| Question { id: it.id, seq });
         let question = question.map(ask).transpose()?;
         (self.work.question, self.work.input) = (question, None);
+        // A lease without an era must leave the row that a released program writes.
+        self.work.fields.asked = self.work.fields.era.and(question).map(|it| it.seq);
         self.work.waits += 1;
         (self.row.stage, self.row.due_ms) = (Stage::Paused, until_ms);
         Ok(Ok(Outcome::Waiting { until_ms, question }))
@@ -597,8 +628,13 @@ impl Held {
             true => streamed.clone(),
             false => Text::from(message.body),
         };
-        if is_empty(&text) {
+        let parts = state.answer_part_totals(seq)?;
+        let keeps_parts = parts.count > 0 && !marks.is_failed;
+        if is_empty(&text) && !keeps_parts {
             return Ok(Err(ActRejection::Empty));
+        }
+        if keeps_parts && text.len() as u64 + parts.bytes > STREAM_BYTES_MAX {
+            return Ok(Err(ActRejection::TooLarge));
         }
         // No read needs the text in this command.
         state.batch.transaction_bytes += message.body.len();

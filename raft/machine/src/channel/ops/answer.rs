@@ -5,6 +5,7 @@
 use super::State;
 use crate::channel::message::{ChangeKind, Marks};
 use crate::channel::message_row::{Body, MessageRow, Stream, StreamStage};
+use crate::channel::parts::{PartTotals, Parts};
 use crate::{MachineError, Text};
 
 const NOT_OPEN: MachineError = MachineError::Row("answer");
@@ -27,11 +28,25 @@ impl State<'_, '_> {
     /// Empties a reply for a new attempt.
     pub(super) fn restart_answer(&mut self, seq: u64) -> Result<(), MachineError> {
         let (mut row, stream) = self.answer_row(seq)?;
-        if stream.bytes > 0 {
+        if stream.bytes > 0 || row.part_count() > 0 {
+            self.remove_parts(seq, &mut row)?;
             let edited_ms = self.replace_answer(seq, &mut row, Body::default())?;
             self.change(seq, row, ChangeKind::Restarted { edited_ms });
         }
         Ok(())
+    }
+
+    /// Empties a reply before its new append `index`. For a repeat, only returns whether the first append did so.
+    pub(super) fn restart_answer_at(&mut self, seq: u64, index: u64) -> Result<bool, MachineError> {
+        let (row, stream) = self.answer_row(seq)?;
+        if index < stream.next_index {
+            return Ok(row.restart_index() == Some(index));
+        }
+        self.restart_answer(seq)?;
+        let mut row = self.answer_row(seq)?.0;
+        row.stream.as_mut().ok_or(NOT_OPEN)?.fields.restart_index = Some(index);
+        self.store_row(seq, &row);
+        Ok(true)
     }
 
     /// Returns the current text of a reply.
@@ -40,7 +55,11 @@ impl State<'_, '_> {
         Ok(self.answer_row(seq)?.0.body(self.rows, &original)?.text)
     }
 
-    /// Ends a reply with this content. `streamed` is its current text.
+    pub(super) fn answer_part_totals(&self, seq: u64) -> Result<PartTotals, MachineError> {
+        Ok(self.answer_row(seq)?.1.parts)
+    }
+
+    /// Ends a reply with this content. `streamed` is its current text. A failure notice keeps no parts.
     pub(super) fn end_answer(
         &mut self,
         seq: u64,
@@ -48,12 +67,18 @@ impl State<'_, '_> {
         body: Body,
         marks: Marks,
     ) -> Result<(), MachineError> {
-        if body.text != *streamed || body.data.is_some() {
-            let mut row = self.answer_row(seq)?.0;
+        let mut row = self.answer_row(seq)?.0;
+        let drops_parts = marks.is_failed && row.part_count() > 0;
+        if body.text != *streamed || body.data.is_some() || drops_parts {
+            if drops_parts {
+                self.remove_parts(seq, &mut row)?;
+            }
+            let parts = row.part_totals().fit_to(self.rows, seq, &body.text)?;
             let edited_ms = self.replace_answer(seq, &mut row, body.clone())?;
             let Body { text, data } = body.clone();
             let edit = ChangeKind::Edited {
                 text,
+                parts,
                 data,
                 marks,
                 edited_ms,
@@ -68,6 +93,7 @@ impl State<'_, '_> {
         }
         let end = ChangeKind::Appended {
             index: open.next_index,
+            parts: Parts::default(),
             text: Text::default(),
             marks,
             is_end: true,

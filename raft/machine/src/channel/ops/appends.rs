@@ -1,7 +1,8 @@
 //! Compares a repeated append with the first one of its index.
 //!
 //! The log holds the text of each append until the message is edited, deleted or trimmed. After an edit, an append can
-//! be compared only if it lies in the unchanged start of the text.
+//! be compared only if it lies in the unchanged start of the text. Of a part that was replaced since, only the id can
+//! be compared.
 //!
 //! Invariant: rows reveal neither a hash nor the length of an append whose text was replaced.
 
@@ -15,6 +16,7 @@ use super::{Append, ChangeRejection, Changed, ChannelOp, Checked, State};
 use crate::channel::index::{RecordKind, index_up_to};
 use crate::channel::message::ChangeKind;
 use crate::channel::message_row::{MessageRow, StreamStage};
+use crate::channel::parts::{PartRank, PartRow};
 use crate::channel::{History, keys};
 use crate::directory::CHECKED_LEVEL;
 use crate::{ApplyResult, MachineError, Operation, Pos, Text, View, codec};
@@ -50,6 +52,7 @@ pub struct SocketAppend<'a> {
 struct Accepted {
     index: u64,
     pos: Pos,
+    part: PartRank,
     /// Its byte range in the message's text, unless it was replaced. An empty append has the range `0..0`.
     range: Option<(u64, u64)>,
 }
@@ -109,6 +112,10 @@ impl ChannelOp for SocketAppend<'_> {
     fn clear_text(&mut self) {
         self.append.clear_text();
     }
+
+    fn clear_state(&mut self) {
+        self.append.clear_state();
+    }
 }
 
 /// Rejects a repeated index unless the message has that text.
@@ -120,6 +127,10 @@ impl ChannelOp for Checked<Append<'_>> {
     fn clear_text(&mut self) {
         self.0.clear_text();
     }
+
+    fn clear_state(&mut self) {
+        self.0.clear_state();
+    }
 }
 
 impl State<'_, '_> {
@@ -129,7 +140,10 @@ impl State<'_, '_> {
         seq: u64,
         kept_bytes: usize,
     ) -> Result<(), MachineError> {
-        let [from, to] = [0, SOCKETS_PAGE].map(|page| keys::appends(seq, page));
+        // A restart has forgotten the earlier ones. Reading them again would make restarts quadratic.
+        let restart = MessageRow::find(self.rows, seq)?.and_then(|row| row.restart_index());
+        let first = restart.unwrap_or(0) / PAGE_APPENDS;
+        let [from, to] = [first, SOCKETS_PAGE].map(|page| keys::appends(seq, page));
         let (from, to) = (Bound::Included(&*from), Bound::Excluded(&*to));
         let rows = self
             .rows
@@ -175,7 +189,7 @@ impl Append<'_> {
         })
     }
 
-    /// Adds this append to its page. `row` already includes it.
+    /// Adds this append to its page. `row` and the batch's last change already include it.
     fn record(
         &self,
         state: &mut State<'_, '_>,
@@ -186,10 +200,15 @@ impl Append<'_> {
             Some(stream) if !self.text.is_empty() => stream.bytes,
             _ => 0,
         };
+        let part = match state.batch.committed.changes.last().map(|it| &it.kind) {
+            Some(ChangeKind::Appended { parts, .. }) => parts.first_rank(),
+            _ => PartRank::default(),
+        };
         let mut page = self.page(state.rows)?;
         page.push(Accepted {
             index: self.index,
             pos,
+            part,
             range: Some((end.saturating_sub(self.text.len() as u64), end)),
         });
         let page = codec::encode_record(PAGE_VERSION, &page);
@@ -200,6 +219,9 @@ impl Append<'_> {
     fn is_stored(&self, state: &mut State<'_, '_>, row: &MessageRow) -> Result<bool, MachineError> {
         let page = self.page(state.rows)?;
         let accepted = page.into_iter().find(|it| it.index == self.index);
+        if !self.has_part(state, accepted.and_then(|it| it.part.rank))? {
+            return Ok(false);
+        }
         if row.edited.is_none()
             && let Some((text, is_end)) = self.find_first(state, row, accepted)?
         {
@@ -219,6 +241,19 @@ impl Append<'_> {
             stream.stage == StreamStage::Ended && stream.next_index == self.index + 1
         });
         Ok(has_text && (was_end || !self.is_end))
+    }
+
+    /// Compares this append's part with that of the accepted one, which had this rank.
+    fn has_part(&self, state: &mut State<'_, '_>, rank: Option<u32>) -> Result<bool, MachineError> {
+        let Some(part) = self.fields.part else {
+            return Ok(rank.is_none());
+        };
+        let Some(stored) = PartRow::find(state.rows, self.seq, part.id)? else {
+            return Ok(false);
+        };
+        state.batch.compared += stored.part.json.as_bytes().len() / BYTES_PER_CHANGE;
+        let is_replaced = stored.last_index > self.index;
+        Ok(rank == Some(stored.part.rank) && (is_replaced || stored.part.json == part.json))
     }
 
     /// Returns the text of the accepted append with this index, and whether it ended the stream.
@@ -253,7 +288,7 @@ impl Append<'_> {
             }
             state.batch.compared += batch.changes.len() + batch.count as usize;
             for record in batch.changes.iter().filter(|it| it.seq == self.seq) {
-                if let RecordKind::Appended { index, is_end } = record.kind
+                if let RecordKind::Appended { index, is_end, .. } = record.kind
                     && index == self.index
                 {
                     let text = History::new(state.rows)?.appended_text(&batch, record.slot)?;

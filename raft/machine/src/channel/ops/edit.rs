@@ -10,7 +10,7 @@ use super::{ChangeRejection, Changed, ChannelOp, Checked, State};
 use crate::channel::change_keys::{ChangeKey, Stored};
 use crate::channel::message::{ChangeKind, DeletedReply, Marks, ThreadRole};
 use crate::channel::message_row::{Body, MessageRow};
-use crate::channel::{keys, mentions, window};
+use crate::channel::{Parts, keys, mentions, window};
 use crate::directory::CHANGES_LEVEL;
 use crate::{ApplyResult, MachineError, Operation, Text, View};
 
@@ -18,7 +18,7 @@ use crate::{ApplyResult, MachineError, Operation, Text, View};
 /// whole text, so a batch of small commands could otherwise use gigabytes. Edits that carry their text stay below it.
 const EDITED_BYTES_MAX: usize = 4 * crate::BATCH_BYTES_MAX;
 
-/// Replaces the text or the data of a message.
+/// Replaces the text or the data of a message, and removes its parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Edit<'a> {
     pub seq: u64,
@@ -82,6 +82,7 @@ impl ChannelOp for Edit<'_> {
             let pairs = current.text.as_bytes().iter().zip(body.text.as_bytes());
             state.forget_appends(self.seq, pairs.take_while(|(old, new)| old == new).count())?;
         }
+        state.remove_parts(self.seq, &mut row)?;
         let edited_ms = state.head.clock_ms;
         row.edited = Some((state.head.pos().next_change(), edited_ms));
         row.set_body(state.rows, self.seq, body.clone());
@@ -91,6 +92,7 @@ impl ChannelOp for Edit<'_> {
             row,
             ChangeKind::Edited {
                 text,
+                parts: Parts::default(),
                 data,
                 marks: Marks::default(),
                 edited_ms,
@@ -142,7 +144,7 @@ impl Edit<'_> {
     }
 }
 
-/// Removes a message's text, data, mentions and reactions. Deleting a deleted message succeeds.
+/// Removes a message's text, parts, data, mentions and reactions. Deleting a deleted message succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Delete<'a> {
     pub seq: u64,
@@ -174,6 +176,7 @@ impl ChannelOp for Delete<'_> {
         if row.stream.is_some() {
             state.forget_appends(self.seq, 0)?;
         }
+        state.remove_parts(self.seq, &mut row)?;
         mentions::remove(state.rows, self.seq)?;
         row.set_body(state.rows, self.seq, Body::default());
         (row.is_deleted, row.edited, row.stream) = (true, None, None);

@@ -20,6 +20,7 @@ mod post;
 mod react;
 mod schedule;
 mod stream;
+mod supersede;
 mod transact;
 mod trim;
 
@@ -40,6 +41,7 @@ pub use post::*;
 pub use react::*;
 pub use schedule::*;
 pub use stream::*;
+pub use supersede::*;
 pub use transact::*;
 pub use trim::*;
 
@@ -48,7 +50,7 @@ use bytes::Bytes;
 use super::Head;
 use super::agenda::Agenda;
 use super::applying::Applying;
-use super::message::{Details, Marks, Message};
+use super::message::{Details, Marks, Message, QuestionOrigin, Turn};
 use super::window::PackedKeys;
 use crate::operation::commands;
 use crate::{ApplyResult, MachineError, Operation, Overlay, Response, Text};
@@ -115,7 +117,7 @@ pub trait ChannelOp: Operation {
     /// implement this.
     fn clear_text(&mut self) {}
 
-    /// Removes a transaction or a checkpoint from the operation, for erasure.
+    /// Removes a transaction, a checkpoint or a message's part from the operation, for erasure.
     fn clear_state(&mut self) {}
 }
 
@@ -141,6 +143,7 @@ pub struct Content<'a> {
     pub extras: Extras<'a>,
     pub was_scheduled: bool,
     pub marks: Marks,
+    pub question: Option<QuestionOrigin>,
 }
 
 impl Content<'_> {
@@ -164,10 +167,15 @@ impl Content<'_> {
             is_streaming,
             ..
         } = self.extras;
+        let turn = Turn {
+            supersedes: self.extras.fields.supersedes.get(),
+            question: self.question,
+        };
         let has_details = mentions.is_some()
             || data.is_some()
             || thread.is_some()
             || is_streaming
+            || turn != Turn::default()
             || self.marks != Marks::default();
         let details = has_details.then(|| Details {
             mentions: mentions.map(|list| Text::within(payload, list)),
@@ -175,6 +183,7 @@ impl Content<'_> {
             thread,
             is_streaming,
             marks: self.marks,
+            turn,
             ..Details::default()
         });
         Message {
@@ -353,6 +362,7 @@ mod tests {
             is_streaming: true,
             timestamp_ms: Some(3),
             follows: Some("f"),
+            fields: PostFields::default(),
         };
         let extended = Command::ExtendedPost(Extended {
             base: post(),
@@ -401,6 +411,7 @@ mod tests {
             author,
             index: 2,
             text: "t",
+            fields: AppendFields::default(),
             is_end: true,
         };
         check(Command::Append(append), &[b"\x12\x07\x01a\x02\x01t\x01"]);

@@ -8,15 +8,16 @@ use super::change::or_reject;
 use super::{ChangeRejection, Changed, ChannelOp, State};
 use crate::channel::message::{ChangeKind, Marks};
 use crate::channel::message_row::{MessageRow, StreamStage};
+use crate::channel::parts::{MESSAGE_PARTS_MAX, NewPart, PartWrite, Parts};
 #[cfg(feature = "planted-bugs")]
 use crate::channel::planted::is_doubling;
-use crate::directory::CHANGES_LEVEL;
-use crate::{ApplyResult, MachineError, NoRejection, Operation, Text};
+use crate::directory::{CHANGES_LEVEL, STEPS_LEVEL};
+use crate::{ApplyResult, MachineError, NoRejection, Operation, Text, optional_fields};
 
-/// The maximum size of a streamed text.
+/// The maximum size of a stream's text and current parts.
 pub const STREAM_BYTES_MAX: u64 = 1 << 20;
 
-/// Appends text to an open stream. Repeating an index succeeds and changes nothing.
+/// Appends text and then a part to an open stream. Repeating an index succeeds and changes nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Append<'a> {
     pub seq: u64,
@@ -24,7 +25,15 @@ pub struct Append<'a> {
     /// The number of the append, from 0.
     pub index: u64,
     pub text: &'a str,
+    pub fields: AppendFields<'a>,
     pub is_end: bool,
+}
+
+optional_fields! {
+    #[derive(Copy)]
+    pub struct AppendFields<'a> {
+        [level STEPS_LEVEL, tag 1] part: Option<NewPart<'a>>,
+    }
 }
 
 impl Operation for Append<'_> {
@@ -40,6 +49,10 @@ impl ChannelOp for Append<'_> {
 
     fn clear_text(&mut self) {
         self.text = "";
+    }
+
+    fn clear_state(&mut self) {
+        self.fields.part = None;
     }
 }
 
@@ -74,11 +87,22 @@ impl Append<'_> {
         if self.index > expected {
             return Ok(Err(ChangeRejection::Skipped { expected }));
         }
-        if stream.bytes + self.text.len() as u64 > STREAM_BYTES_MAX {
+        let plan = |part| PartWrite::plan(state.rows, self.seq, part);
+        let write = self.fields.part.map(plan).transpose()?;
+        let totals = write
+            .as_ref()
+            .map_or(stream.parts, |it| it.totals_after(stream.parts));
+        if stream.bytes + self.text.len() as u64 + totals.bytes > STREAM_BYTES_MAX
+            || totals.count as usize > MESSAGE_PARTS_MAX
+        {
             return Ok(Err(ChangeRejection::StreamFull));
         }
 
         stream.append(state.rows, self.seq, self.text);
+        let parts = match write {
+            Some(write) => self.add_part(state, &mut row, write)?,
+            None => Parts::default(),
+        };
         match self.is_end {
             true => state.end_stream(self.seq, &mut row, StreamStage::Ended)?,
             false if author.is_none() => {}
@@ -89,11 +113,32 @@ impl Append<'_> {
         }
         let kind = ChangeKind::Appended {
             index: self.index,
+            parts,
             text: Text::within(&state.batch.payload, self.text),
             marks: Marks::default(),
             is_end: self.is_end,
         };
         Ok(Ok(state.change(self.seq, row, kind)))
+    }
+
+    fn add_part(
+        &self,
+        state: &mut State<'_, '_>,
+        row: &mut MessageRow,
+        write: PartWrite<'_>,
+    ) -> Result<Parts, MachineError> {
+        let mut totals = row.part_totals();
+        if totals.count == 0 {
+            // A stream without parts has the row of a released program, which lacks this length.
+            let original = state.original(self.seq)?.message;
+            totals.text_units = row.body(state.rows, &original)?.text.encode_utf16().count() as u64;
+        }
+        let part = write.commit(state.rows, &mut totals, self.index);
+        state.batch.transaction_bytes += part.json.as_bytes().len();
+        if let Some(stream) = &mut row.stream {
+            stream.parts = totals;
+        }
+        Ok(Parts::of(Some(part)))
     }
 }
 
@@ -150,6 +195,17 @@ impl ChannelOp for ExpireStream {
 }
 
 impl State<'_, '_> {
+    pub(super) fn remove_parts(
+        &mut self,
+        seq: u64,
+        row: &mut MessageRow,
+    ) -> Result<(), MachineError> {
+        if let Some(stream) = &mut row.stream {
+            self.batch.transaction_bytes += stream.parts.clear(self.rows, seq)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn interrupt(
         &mut self,
         seq: u64,

@@ -148,7 +148,7 @@ impl State<'_, '_> {
         found: &mut Vec<Vec<u8>>,
     ) -> Result<Option<u64>, MachineError> {
         let page_rows = match tag {
-            keys::TEXT_TAG | keys::MENTIONS_TAG => TEXT_PAGE_ROWS,
+            keys::TEXT_TAG | keys::PART_TAG | keys::MENTIONS_TAG => TEXT_PAGE_ROWS,
             _ => PAGE_ROWS,
         };
         let end = keys::of_message(tag, seqs.end);

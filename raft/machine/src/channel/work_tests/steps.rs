@@ -79,6 +79,7 @@ fn golden() {
         releases: 3,
         has_just_resumed: true,
         sends_revision: true,
+        ..WorkFields::default()
     };
     let start = b"\xff\x0c\x02\x01\x02\xff\x0c\x03\x01\x01k\xff\x0c\x04\x01\x01d";
     let end = [0xff, 12, 5, 3, 0xff, 12, 6, 1, 0xff, 12, 7, 1];
@@ -339,4 +340,46 @@ fn a_reply_has_its_marks_live_in_a_replay_and_after_erasure() {
         }
         assert_eq!(client.messages[&2].details.as_ref().unwrap().marks, marks);
     }
+}
+
+#[test]
+fn a_release_beyond_the_limit_changes_nothing_and_keeps_the_lease() {
+    const RELEASE: Action<'static> = Action::Release { checkpoint: None };
+    let mut channel = claimed(false);
+    let (job, lease, now_ms) = (JOB, [1; 16], channel.now_ms);
+    let terms = channel.detail().work.terms;
+    let release_and_claim = |claims: u32| {
+        let release = Act {
+            job,
+            lease,
+            fingerprint: u128::from(claims).to_le_bytes(),
+            now_ms,
+            fields: Box::default(),
+            is_runner: false,
+            action: Box::new(RELEASE),
+        };
+        let claim = ClaimLease {
+            job,
+            claims,
+            lease,
+            terms,
+            fields: LeaseFields { era: Some(1) },
+            now_ms,
+            runner: None,
+            input: None,
+        };
+        [Command::Act(release), Command::ClaimLease(claim)]
+    };
+    let all = Vec::from_iter((1..=RELEASES_MAX).flat_map(release_and_claim));
+    for (sequence, commands) in (1..).zip(all.chunks(200)) {
+        let part = encode_part(SessionId { node: 2, sequence }, 1, commands).unwrap();
+        let batch = Batch::concat(now_ms, &[part]).unwrap();
+        channel.replicas.apply(&batch);
+    }
+    let before = channel.detail();
+    assert_eq!((before.attempt, before.work.claims), (1, 10_001));
+    let refused = channel.act_on(JOB, 1, RELEASE, with_steps(&[("a", "1")]));
+    assert_eq!(refused, Err(ActRejection::TooManyReleases));
+    assert_eq!((channel.detail(), saved(&channel).len()), (before, 0));
+    channel.act(1, complete(Some("a"), None)).unwrap();
 }
