@@ -46,6 +46,18 @@ async def test_a_watch_resumes_by_seq():
     assert (afters[:2], watch.pos) == ([7, 8], "9")
 
 
+async def test_a_post_with_supersedes_is_not_sent():
+    async def greet(socket):
+        await socket.send(json.dumps({"type": "hello", "node": 1, "features": ["read"]}))
+
+    async with await serve(greet, "127.0.0.1", 0) as node, client(node) as accord:
+        channel = await accord.channel(str(uuid4()), str(uuid4()))
+        post = {"message": "again", "supersedes": 1}
+        for call in (channel.send(**post), channel.transact(message=post)):
+            with pytest.raises(AccordError, match="too old for supersedes"):
+                await call
+
+
 async def test_a_send_reports_that_its_data_was_dropped():
     async def answer(reader, writer):
         with closing(writer):

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import random
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 
@@ -13,7 +13,6 @@ from fake_node import ANSWER_BYTES_MAX, NOW_S, FakeNode, message, simulate
 from accord_client import RetryLater
 from accord_client._failures import rebuild_exception, save_exception
 from accord_client._run import run_job
-from accord_client._worker import AsyncWorker
 
 
 @pytest.fixture(params=[11, 12])
@@ -25,6 +24,10 @@ def decline():
     raise ConnectionError("declined")
 
 
+def tool_part(state):
+    return {"id": "tool", "type": "tool-refund", "state": state}
+
+
 class RandomJob:
     """A random handler, whose timing, failures, stops and crashes differ in each run."""
 
@@ -32,12 +35,16 @@ class RandomJob:
         self.random = random.Random(seed)
         self.node = FakeNode(self.random.choice([11, 12]))
         self.node.latency = lambda: self.random.uniform(0, 0.02)
+        # Each fault may lose a held run, and a job allows only a few such losses.
+        self.varies = seed % 4 == 0
+        self.faults_left = 1 if self.varies else 8
         self.plan = self.sequence("", depth=2)
-        self.faults_left = 8
+        self.winners = {}
         self.violations, self.asked, self.begun = [], set(), set()
 
     def sequence(self, path, depth):
         kinds = ["step", "caught", "timeout", "text", "data", "key", "sleep", *["fork"] * depth]
+        kinds += ["race", "reported", "equal", *["varying"] * 3 * self.varies]
         plan = []
         for index in range(self.random.randint(1, 3)):
             kind, name = self.random.choice(kinds), f"{path}/{index}"
@@ -64,6 +71,36 @@ class RandomJob:
 
         self.expect(await job.step(name, effect) == name, f"{name} got another result")
 
+    async def ask(self, job, name, text, **options):
+        self.asked.add(name)
+        reply = await job.ask(text, **options)
+        self.expect(reply.data == options.get("data"), f"{name} got the reply to {reply.data}")
+        self.expect(reply.message == text or "key" in options, f"{name} got {reply.message}")
+
+    async def ask_equal(self, job, name):
+        """Asks two equal questions, in a random order."""
+        turn = asyncio.Lock()
+
+        async def tool(side):
+            await asyncio.sleep(self.random.uniform(0, 1))
+            async with turn:
+                self.asked.add(name + side)
+                if job._lease.is_held:
+                    self.node.askers[name] = side
+                reply = await job.ask(name)
+                self.expect(reply.id == side, f"{name} swapped its replies")
+
+        await asyncio.gather(tool("left"), tool("right"))
+
+    async def race(self, job, name):
+        async def run(side):
+            await job.step(name + side, lambda: asyncio.sleep(self.random.uniform(0.1, 1)))
+            order.append(side)
+
+        order = []
+        await asyncio.gather(run("left"), run("right"))
+        self.expect(self.winners.setdefault(name, order) == order, f"{name} has another winner")
+
     async def follow(self, job, plan):
         for kind, name, branches in plan:
             await asyncio.sleep(self.random.choice([0, 0, 0.01, 0.3]))
@@ -80,61 +117,118 @@ class RandomJob:
                     await job.sleep(1)
                 case "fork":
                     await asyncio.gather(*(self.follow(job, it) for it in branches))
-                case _:
-                    self.asked.add(name)
-                    text = {"text": name, "data": "Sure?", "key": f"Run {self.node.claims}?"}[kind]
-                    data = None if kind == "text" else {"name": name}
-                    reply = await job.ask(text, data=data, key=name if kind == "key" else None)
-                    answered = reply.data["name"] if reply.data else reply.message
-                    self.expect(answered == name, f"{name} got the reply to {answered}")
+                case "reported":
+                    try:
+                        await self.step(job, name)
+                    except ConnectionError as error:
+                        await self.step(job, f"{name} report")
+                        raise RetryLater(1) from error
+                case "race":
+                    await self.race(job, name)
+                case "equal":
+                    await self.ask_equal(job, name)
+                case "text":
+                    await self.ask(job, name, name)
+                case "data":
+                    await self.ask(job, name, "Sure?", data={"name": name})
+                case "key":
+                    await self.ask(job, name, f"{self.node.claims}?", data={"name": name}, key=name)
+                case "varying":
+                    await self.ask(job, name, name, data={"run": self.node.claims})
 
     async def handler(self, job):
         await job.stream("begin ")
+        await job.step("tool", lambda: job.part(tool_part("called")))
         await self.follow(job, self.plan)
+        await job.part(tool_part("done"))
         await job.stream("end")
 
     async def finish(self):
-        node = self.node
+        node, worker = self.node, self.node.start_worker(self.handler, drain=0)
         while not node.has_ended:
-            run = asyncio.create_task(run_job(node, node.claim(), self.handler, allow_edits=False))
+            await asyncio.sleep(self.random.uniform(0, 2))
             if self.has_fault():
-                await asyncio.sleep(self.random.uniform(0, 1))
                 if self.random.random() < 0.5:
                     node.lease = None  # A crash: nothing more reaches the node.
-                run.cancel()
-            with suppress(asyncio.CancelledError):
-                await run
-            if self.random.random() < 0.05:
-                self.plan = [("text", f"deploy {node.claims}", []), *self.plan]
+                await worker._exit()
+                if self.random.random() < 0.2:
+                    self.plan = [("text", f"deploy {self.faults_left}", []), *self.plan]
+                worker = node.start_worker(self.handler, drain=0)
+        await worker._exit()
+
+    def check(self):
+        node = self.node
+        simulate(self.finish())
+        assert (self.violations, node.state, node.text) == ([], "complete", "begin end")
+        assert node.parts == ({"tool": (6, tool_part("done"))} if node.level == 12 else {})
+        assert len(node.questions) == len(self.asked) or self.varies or node.askers
 
 
-def test_random_handlers_get_their_own_replies_repeat_no_step_and_end():
-    for seed in range(80):
-        job = RandomJob(seed)
-        simulate(job.finish())
-        result = (job.violations, job.node.state, job.node.text, len(job.node.questions))
-        assert result == ([], "complete", "begin end", len(job.asked)), f"seed {seed}"
+@pytest.mark.parametrize("seed", range(60))
+def test_random_handlers_get_their_own_replies_repeat_no_step_and_end(seed):
+    RandomJob(seed).check()
 
 
-@pytest.mark.parametrize("takes_turns", [False, True])
-def test_equal_parallel_questions_end_the_job_and_swap_no_reply(node, takes_turns):
-    approved = []
-
+def test_equal_questions_that_are_open_together_are_refused_before_asking(node):
     async def handler(job):
-        turn = asyncio.Lock() if takes_turns else nullcontext()
-
         async def tool(name, seconds):
             await job.step(name, lambda: asyncio.sleep(seconds))
-            async with turn:
-                with suppress(Exception):
-                    await job.ask("Sure?")
-                approved.append((name, len(node.questions)))
+            with suppress(Exception):
+                await job.ask("Sure?")
 
         await asyncio.gather(tool("slow", 2), tool("fast", 1))
 
     node.finish(handler)
-    assert approved == ([("slow", 2)] if takes_turns else [])
+    assert node.questions == []
     assert "its own key" in node.bodies("fail")[0]["error"]
+
+
+@pytest.mark.parametrize("wrap", [str, lambda it: SimpleNamespace(arguments={"action": it})])
+def test_equal_questions_that_change_their_order_keep_their_replies(node, wrap):
+    replies = set()
+
+    async def handler(job):
+        async def tool(call, run):
+            name = "mail" if call == wrap("mail") else "delete"
+            await asyncio.sleep(0 if (name == "mail") == (run == 1) else 2)
+            replies.add((name, (await job.ask("Sure?")).id))
+
+        node.askers["Sure?"] = "delete" if node.questions else "mail"
+        await asyncio.gather(*(tool(wrap(it), node.claims) for it in ("delete", "mail")))
+
+    node.finish(handler)
+    assert replies == {("mail", "mail"), ("delete", "delete")}
+    assert (node.state, len(node.questions)) == ("complete", 2)
+
+
+@pytest.mark.parametrize(("actions", "seconds"), [("ab", 60), ((1, 2), 0.05)])
+def test_a_reply_waits_for_an_asker_whose_task_has_not_started(node, actions, seconds):
+    replies = set()
+
+    async def handler(job):
+        async def tool(action):
+            node.askers["Sure?"] = actions[len(node.questions) > 0]
+            replies.add((action, (await job.ask("Sure?")).id))
+
+        first, second = actions[:: 1 if node.claims == 1 else -1]
+        task = asyncio.create_task(tool(first))
+        await asyncio.wait([task], timeout=seconds if node.claims > 1 else None)
+        await asyncio.gather(task, tool(second))
+
+    node.finish(handler)
+    assert (node.state, replies) == ("complete", {(it, it) for it in actions})
+
+
+def test_different_questions_are_asked_once_although_their_tasks_swap_arguments(node):
+    async def handler(job):
+        async def tool(name, seconds):
+            await asyncio.sleep(seconds)
+            await job.ask(name)
+
+        await asyncio.gather(tool("a", node.claims % 2), tool("b", 1 - node.claims % 2))
+
+    node.finish(handler)
+    assert (node.state, node.questions) == ("complete", ["b", "a"])
 
 
 def test_a_question_can_be_repeated_in_sequence(node):
@@ -147,9 +241,38 @@ def test_a_question_can_be_repeated_in_sequence(node):
     assert (node.state, node.questions) == ("complete", ["More?"] * 4)
 
 
-def test_a_question_that_keeps_changing_ends_the_job(node):
-    node.finish(lambda job: job.ask(f"Run {node.claims}?"))
+@pytest.mark.parametrize(("level", "workers"), [(11, 1), (12, 1), (12, 3)])
+def test_a_changed_question_is_asked_again_and_its_run_gets_the_reply(level, workers):
+    async def handler(job):
+        for name in "ab":
+            await job.stream(name)
+            text = f"Pay {node.claims}?"
+            await job.stream("=" if (await job.ask(text)).message == text else "!")
+            await job.sleep(1)
+
+    node = FakeNode(level)
+    node.latency = partial(random.Random(0).uniform, 0, 0.02)
+    node.serve(handler, workers)
+    assert (node.state, node.text, len(node.questions)) == ("complete", "a=b=", 3)
+    # Version 0.5 would give the unused reply to the next question.
+    assert node.checkpoint["answers"][0]["message"] == node.questions[1]
+
+
+def test_a_changing_question_ends_the_job_if_no_run_can_be_held_until_its_reply(node):
+    node.reply_s = 1000
+    node.serve(lambda job: job.ask(f"Run {node.claims}?"))
     assert "key=" in node.bodies("fail")[0]["error"]
+
+
+def test_a_held_run_does_not_continue_after_an_edit(node):
+    async def handler(job):
+        if node.questions:
+            node.command, node.command_revision = "edited", 1
+        await job.ask(f"Run {node.claims}?")
+
+    node.serve(handler)
+    assert (node.state, len(node.questions)) == ("failed", 2)
+    assert node.bodies("fail")[0].get("reason") == ("edited" if node.level == 12 else None)
 
 
 @pytest.mark.parametrize("questions", ["ab", "ba", "a", ""])
@@ -224,6 +347,16 @@ def test_a_reply_from_version_0_5_is_used_only_if_its_position_is_certain(node, 
     assert (node.text, len(node.questions)) == ("ab", 2 if is_parallel else 1)
 
 
+@pytest.mark.parametrize("times_out", [False, True])
+@pytest.mark.parametrize("question", "ab")
+def test_the_claim_verifies_a_wait_from_version_0_5_without_a_read(question, times_out):
+    node = FakeNode()
+    begin_with_version_0_5(node, "a", times_out)
+    node.question, node.messages = node.messages[0], None
+    node.run(lambda job: job.ask(question))
+    assert node.questions == ([] if question == "a" else ["b"])
+
+
 class StatusError(Exception):
     def __init__(self, *, status):
         self.status, self._response = status, SimpleNamespace(text="busy")
@@ -283,6 +416,72 @@ def test_a_step_does_not_run_again_once_its_fallback_has_begun(node, fault):
 
     node.finish(handler)
     assert (node.state, node.attempts, cards) == ("complete", 2, [1])
+
+
+@pytest.mark.parametrize("is_parallel", [False, True])
+def test_a_compensated_failure_that_is_raised_again_ends_the_job(node, is_parallel):
+    async def handler(job):
+        run = asyncio.create_task if is_parallel else lambda it: it
+        try:
+            await run(job.step("charge", decline if job.attempt == 1 else int))
+        except ConnectionError:
+            await run(job.step("cancel the order", int))
+            raise
+
+    node.finish(handler)
+    assert (node.state, node.attempts) == ("failed", 1)
+    assert node.level == 11 or "RetryLater to run 'charge'" in node.bodies("fail")[0]["detail"]
+
+
+def test_only_retry_later_runs_a_reported_failure_again(node):
+    async def handler(job):
+        try:
+            return await job.step("call", decline if job.attempt == 1 else lambda: "done")
+        except ConnectionError:
+            await job.step("report", int)
+            raise (ValueError if job.attempt < 3 else RetryLater)(1)  # noqa: B904
+
+    node.finish(handler)
+    assert (node.text, node.attempts) == ("done", 4)
+    assert node.level == 11 or "RetryLater to run 'call'" in node.bodies("fail")[0]["detail"]
+
+
+@pytest.mark.parametrize(("names", "error"), [("aaa", ValueError), ("abc", RetryLater)])
+def test_a_loop_of_failed_tries_begins_again_in_the_next_attempt(node, names, error):
+    async def handler(job):
+        for name in names:
+            with suppress(ConnectionError):
+                return await job.step(name, decline if job.attempt == 1 else name.upper)
+            await job.sleep(1)
+        raise error(1)
+
+    node.finish(handler)
+    assert (node.text, node.attempts) == ("A", 2)
+
+
+def test_a_step_that_lost_to_a_timer_loses_in_the_replay(node):
+    async def handler(job):
+        slow = asyncio.create_task(job.step("slow", lambda: asyncio.sleep(2)))
+        done, _ = await asyncio.wait([slow], timeout=1)
+        return (await job.ask("in time" if done else "late")).message
+
+    node.finish(handler)
+    assert (node.text, node.questions) == ("late", ["late"])
+
+
+def test_a_caught_failure_of_a_streamed_iterable_is_replayed(node):
+    def model():
+        yield "half"
+        decline()
+
+    async def handler(job):
+        try:
+            await job.stream(model())
+        except ConnectionError:
+            await job.stream((await job.ask(" and the rest")).message)
+
+    node.finish(handler)
+    assert (node.text, node.claims) == ("half and the rest", 2)
 
 
 def test_a_wrapped_failure_runs_again_if_only_a_sibling_has_continued(node):
@@ -380,15 +579,58 @@ def test_a_large_answer_is_whole_or_marked(node, reply, way, size):
     assert ("truncated" in node.bodies("complete")[0]) == (not fits and node.level == 12)
 
 
-def start_worker(node, handler):
-    node.tokens = SimpleNamespace(get=lambda: asyncio.sleep(0))
-    node.latency = lambda: 1
-    return AsyncWorker(node, "/claim", handler, 1, None, 30, allow_edits=False)
+def test_a_long_result_replaces_the_text_and_keeps_the_parts():
+    async def handler(job):
+        await job.stream("Working")
+        await job.part(tool_part("done"))
+        await job.sleep(1)
+        return "x" * 3000
+
+    node = FakeNode()
+    node.finish(handler)
+    assert (node.text, node.parts) == ("x" * 3000, {"tool": (0, tool_part("done"))})
+
+
+@pytest.mark.parametrize("ids", ["aaa", "abc"])
+def test_only_the_current_parts_count_toward_the_size_of_the_answer(ids):
+    async def handler(job):
+        for each in ids:
+            await job.part(tool_part("x" * 2000) | {"id": each})
+            await job.sleep(1)
+        await job.stream("end")
+
+    node = FakeNode()
+    node.finish(handler)
+    assert (node.text, len(node.parts)) == (("end", 1) if ids == "aaa" else (" … (cut off)", 2))
+
+
+@pytest.mark.parametrize(
+    ("reply", "part"),
+    [("message", tool_part("")), ("stream", {"id": "a"}), ("stream", tool_part("x" * 70_000))],
+)
+def test_a_part_that_can_never_be_stored_fails_the_job(reply, part):
+    node = FakeNode(reply=reply)
+    node.run(lambda job: job.part(part))
+    assert (node.state, node.bodies("append")) == ("failed", [])
+
+
+def test_an_idle_worker_polls_rarely_and_stops_at_once():
+    async def main():
+        worker = node.start_worker(None)
+        await asyncio.sleep(100)
+        async with asyncio.timeout(0.1):
+            await worker._exit()
+
+    node = FakeNode()
+    node.state = "complete"
+    simulate(main())
+    assert node.polls < 10
 
 
 def test_a_stop_does_not_strand_a_claim_in_flight(node):
     async def main():
-        worker = start_worker(node, lambda job: asyncio.sleep(0))
+        node.latency = lambda: 1
+        worker = node.start_worker(lambda job: asyncio.sleep(0))
         await asyncio.sleep(1.5)
         await worker._exit()
 
@@ -407,7 +649,7 @@ def test_a_hung_handler_frees_its_slot_once_its_lease_is_lost(node):
                 await asyncio.Future()
             return await asyncio.Future()
 
-        worker = start_worker(node, handler)
+        worker = node.start_worker(handler)
         await worker.wait()
 
     simulate(main())

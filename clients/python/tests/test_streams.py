@@ -39,6 +39,23 @@ async def test_tokens_are_joined_and_arrive_in_order(channel):
     assert len(appends) < len(tokens)
 
 
+async def test_parts_keep_their_places_in_a_watch_and_in_a_read(channel):
+    tool, source = {"id": "a", "type": "tool-find"}, {"id": "b", "type": "source-url"}
+    async with channel.watch() as watch:
+        async with channel.stream() as stream:
+            await stream.write("🙂")
+            await stream.part(tool)
+            await stream.write("!")
+            await stream.part(source)
+            tool["output"] = "x" * 65_490
+            await stream.part(tool)
+        await caught_up(watch, channel)
+        parts = (tool | {"text_offset": 2}, source | {"text_offset": 3})
+        assert watch.message(stream.seq).parts == parts
+        await channel.edit(stream.seq, "plain")
+        await caught_up(watch, channel)
+
+
 @pytest.mark.parametrize("is_last_lost", [False, True])
 async def test_appends_whose_acks_are_lost_are_stored_once(cluster, channel, is_last_lost):
     """The proxy drops every ack, and disconnects once the node has stored the text."""
@@ -221,7 +238,7 @@ def test_the_sync_stream(cluster):
 def test_an_index_that_may_be_stored_keeps_its_text():
     appends, sent = Appends(), []
     for _ in range(IN_FLIGHT_MAX + 3):
-        appends.waiting += "ab"
+        appends.add("ab")
         sent.append(appends.take())
     assert sent[IN_FLIGHT_MAX:] == [None] * 3
     appends.acknowledge(0)

@@ -251,13 +251,15 @@ async def test_a_watch_shows_failed_and_cut_answers_as_a_read_does(accord, chann
         await job.sleep(0)
         if job.text == "fail":
             raise PermanentError
-        return "x" * int(job.text)
+        for number in range(16 if job.text == "cut" else 0):
+            await job.part({"id": str(number), "type": "data-sample", "data": "x" * 65_000})
+        return "x" * 20_000
 
     async with channel.watch() as watch, work(accord, channel, handler):
-        for text in ("20000", "300000", "fail"):
+        for text in ("whole", "cut", "fail"):
             job = await ended(channel, await channel.send(f"/bot {text}"))
             reply = await channel.get(job.reply_seq)
-            assert (reply.truncated, reply.failed) == (text == "300000", text == "fail")
+            assert (reply.truncated, reply.failed) == (text == "cut", text == "fail")
         await caught_up(watch, channel)
 
 
@@ -273,7 +275,9 @@ async def test_an_agent_answers_in_a_direct_conversation_and_writes_state(accord
     async with work(accord, channel, handler):
         assert (await reply_to(talk, await talk.send("one"))).message == "one after 0"
         assert (await reply_to(talk, await talk.send("two"))).message == "two after 2"
-    assert (await talk.read_state()).values == {"_n": 2}
+        again = await talk.send("three", supersedes=3)
+        assert (again.supersedes, (await reply_to(talk, again)).message) == (3, "three after 2")
+    assert (await talk.read_state()).values == {"_n": 3}
 
 
 async def test_a_sync_handler_is_replayed_and_learns_of_a_stop(cluster, channel):
@@ -281,6 +285,7 @@ async def test_a_sync_handler_is_replayed_and_learns_of_a_stop(cluster, channel)
 
     def handler(job):
         job.step("tool", lambda: calls.append(job.stream(["a", "b"])))
+        job.step("part", lambda: job.part({"id": "a", "type": "step-start"}))
         job.stream(job.ask("Go on?").message)
         if job.attempt == 1:
             next(iter(()))
@@ -295,7 +300,7 @@ async def test_a_sync_handler_is_replayed_and_learns_of_a_stop(cluster, channel)
         command = await channel.send("/bot go")
         await answer(channel, command, "Go on?", "c")
         job = await has_text(channel, command, "abc!")
-        await channel.stop(job.reply_seq)
+        assert [it["text_offset"] for it in (await channel.stop(job.reply_seq)).parts] == [2]
         was_stopped.set()
         assert await asyncio.to_thread(errors.get)
     assert len(calls) == 1

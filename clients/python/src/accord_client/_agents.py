@@ -30,6 +30,7 @@ class AgentInfo(Model):
     attempts_max: int | None = None
     backoff_max_ms: int | None = None
     serial: bool = False
+    parts: bool = False
 
     @staticmethod
     def _parse_field(name: str, value: Any) -> Any:

@@ -411,6 +411,7 @@ class AsyncAccord:
         attempts_max: int | None = None,
         backoff_max_ms: int | None = None,
         serial: bool | None = None,
+        parts: bool | None = None,
     ) -> AgentInfo:
         """Adds an agent to a server, or replaces its whole definition."""
         body = without_none(
@@ -426,6 +427,7 @@ class AsyncAccord:
             attempts_max=attempts_max,
             backoff_max_ms=backoff_max_ms,
             serial=serial,
+            parts=parts,
         )
         response = await self._http.write("PUT", await self._agent_path(server, name), body)
         return AgentInfo.from_json(parse_json(response))

@@ -2,7 +2,7 @@
 
 import re
 from dataclasses import dataclass, field
-from typing import NamedTuple, Self, TypeAlias
+from typing import Any, NamedTuple, Self, TypeAlias
 
 from ._json import Json, Model
 
@@ -26,8 +26,15 @@ class Position(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Edited(Model):
-    """The whole new text and data of a message. With `streaming`, appends follow it."""
+class _WithParts(Model):
+    @staticmethod
+    def _parse_field(name: str, value: Any) -> Any:
+        return tuple(value) if name == "parts" else value
+
+
+@dataclass(frozen=True, slots=True)
+class Edited(_WithParts):
+    """The whole new text, data and parts of a message. With `streaming`, appends follow it."""
 
     pos: str
     seq: int
@@ -40,6 +47,7 @@ class Edited(Model):
     # Only a durable subscription has the author.
     username: str | None = field(default=None, compare=False)
     agent: str | None = field(default=None, compare=False)
+    parts: tuple[Json, ...] = field(default=(), hash=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +74,8 @@ class Reacted(Model):
 
 
 @dataclass(frozen=True, slots=True)
-class Appended(Model):
-    """More text of a streamed message."""
+class Appended(_WithParts):
+    """More text of a streamed message, and then perhaps a new or replaced `part`."""
 
     pos: str
     seq: int
@@ -77,10 +85,12 @@ class Appended(Model):
     interrupted: bool = False
     failed: bool = False
     truncated: bool = False
-    # With `end`, a durable subscription has the author and the whole text.
+    # With `end`, a durable subscription has the author, the whole text and all parts.
     username: str | None = field(default=None, compare=False)
     agent: str | None = field(default=None, compare=False)
     message: str | None = field(default=None, compare=False)
+    parts: tuple[Json, ...] = field(default=(), compare=False)
+    part: Json | None = field(default=None, hash=False)
 
 
 @dataclass(frozen=True, slots=True)

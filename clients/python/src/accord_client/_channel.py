@@ -59,21 +59,23 @@ class AsyncChannel:
         follows: str | None = None,
         timestamp: int | None = None,
         mentions: str | Iterable[str] = (),
+        supersedes: int | None = None,
     ) -> Message:
         """Posts a message once, however often it has to be sent, and returns it when it is durable.
 
         A second call with the same `key` returns the first one's message, also in another process.
         With `if_match`, the channel's last seq must be that number (in `era`). With `follows`, the
-        send with that key must be stored. Otherwise this raises a ConflictError.
+        send with that key must be stored. Otherwise this raises a ConflictError. In a conversation
+        with an agent, the message replaces the user's turns from the seq `supersedes` on.
         """
         body: Json = {"username": self._author(username), "message": message, "reply_to": reply_to}
         body |= without_none(data=data, thread=thread, follows=follows, timestamp=timestamp)
-        body |= without_none(mentions=name_list(mentions) or None)
+        body |= without_none(mentions=name_list(mentions) or None, supersedes=supersedes)
         headers = None if if_match is None else {"If-Match": f'"{if_match:d}"'}
         # The name in the query admits a backend to that user's private channels.
         path = with_query(self._user.path(f"{self._path}/messages", username), era=era)
         own_key, post = write_key(key), None
-        is_conditional = if_match is not None or era is not None
+        is_conditional = if_match is not None or era is not None or supersedes is not None
         if not is_conditional and len(dumps(body).encode()) <= POST_BYTES_MAX:
             # With `changes`, the `hello` shows whether the node is new enough for `follows`.
             socket = with_query(self._publish_path(username), changes="true")
@@ -83,6 +85,8 @@ class AsyncChannel:
             if ack:
                 posted = Message.from_json(ack)
             else:
+                if supersedes is not None:
+                    await self._user.check_supersedes(username)
                 response = await self._http.write_keyed("POST", path, body, own_key, headers)
                 posted = _posted(response, body)
         self._mark_posted(posted, username)
@@ -148,8 +152,13 @@ class AsyncChannel:
         body = transaction_body(if_, set, add, delete, message)
         path = with_query(self._user.path(f"{self._path}/state", username), era=era)
         with needs_route("state"):
-            receipt = Receipt.from_json(parse_json(await self._write("POST", path, body, key)))
+            async with self._turn():
+                if body.get("message", {}).get("supersedes") is not None:
+                    await self._user.check_supersedes(username)
+                response = await self._http.write_keyed("POST", path, body, key)
+        receipt = Receipt.from_json(parse_json(response))
         if receipt.message:
+            _check_superseded(receipt.message, body["message"])
             self._mark_posted(receipt.message, username)
         return receipt
 
@@ -580,4 +589,13 @@ def _posted(response: httpx.Response, body: Json) -> Message:
     if asked and "Accord-Pos" not in response.headers:
         detail = f"the node is too old for {', '.join(sorted(asked))}"
         raise AccordError(f"{detail}; it stored only the text, as message {message.seq}", 501)
+    _check_superseded(message, body)
     return message
+
+
+def _check_superseded(message: Message, post: Json) -> None:
+    """Catches a post that has reached an older node than the one that listed its features."""
+    if post.get("supersedes") and not message.supersedes:
+        raise AccordError(
+            f"the node is too old for supersedes; message {message.seq} lacks it", 501
+        )

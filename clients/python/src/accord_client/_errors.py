@@ -8,6 +8,7 @@ from typing import Any
 ERA_CHANGED = "/problems/era-changed"
 GONE = "/problems/gone"
 VERSION_MISMATCH = "/problems/version-mismatch"
+NOT_STREAMING = "/problems/not-streaming"
 UNKNOWN_PATH = "/problems/unknown-path"
 # How much is kept of an error page that is not Accord's.
 _EXCERPT_BYTES_MAX = 200
@@ -81,6 +82,10 @@ class ReplayError(PermanentError):
 
     def __str__(self) -> str:
         return ": ".join(self.args)
+
+
+class CommandEditedError(ReplayError):
+    """The saved results may belong to another text of the command."""
 
 
 class RetryLater(Exception):  # noqa: N818

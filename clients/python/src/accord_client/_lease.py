@@ -12,6 +12,7 @@ from email.utils import parsedate_to_datetime
 
 from ._checkpoint import has_level_12
 from ._errors import AccordError, ClosedError, LeaseLostError
+from ._holds import NextClaim, end_hold
 from ._http import Http, parse_json, path_segment
 from ._json import Json, dumps
 from ._retry import Retry
@@ -52,6 +53,7 @@ class Lease:
         # Without a length, the first heartbeat is sent at once to learn it.
         self._interval_s = self._length_s / _HEARTBEATS_PER_LEASE if length_ms else 0
         self._renewed_at = time.monotonic()
+        self._next_claim: NextClaim | None = None
         self._revision = 0
         self._clock_error_s = 0.0
         self._turn = asyncio.Lock()
@@ -64,7 +66,9 @@ class Lease:
         if not self.is_held:
             raise self.lost or LeaseLostError("the job has ended")
 
-    async def act(self, action: str, body: Json) -> None:
+    async def act(self, action: str, body: Json, next_claim: NextClaim | None = None) -> None:
+        """With `next_claim`, a wait delays all other actions, and continues with that lease."""
+        self._next_claim = next_claim or self._next_claim
         content = dumps(body).encode()
         if len(content) > _BODY_BYTES_MAX:
             raise AccordError(f"an action cannot have {len(content)} bytes", 413)
@@ -80,15 +84,23 @@ class Lease:
             except AccordError as error:
                 self.refusal = error
                 raise
-            self._renewed_at = time.monotonic()
-            self.is_released = action in _FINAL_ACTIONS
-            if self.is_released:
-                self.ended.set()
+            claim = None
+            try:
+                if next_claim and (claim := await next_claim):
+                    self._headers["Accord-Lease"] = claim["lease"]
+            finally:
+                self._renewed_at = time.monotonic()
+                self.is_released = action in _FINAL_ACTIONS and not claim
+                if self.is_released:
+                    self.ended.set()
             if not self._is_length_known and "expires_at" in response:
                 remaining_s = response["expires_at"] / 1000 - self._node_time()
                 self._length_s = max(remaining_s, _WEBHOOK_LEASE_S)
                 interval_s = remaining_s / _HEARTBEATS_PER_LEASE
                 self._interval_s = max(interval_s, _ESTIMATED_HEARTBEAT_S_MIN)
+
+    def end_hold(self) -> None:
+        end_hold(self._next_claim)
 
     async def save(self, body: Json) -> None:
         # With the revision, a request that a slow node has delayed cannot replace a newer one.

@@ -7,6 +7,7 @@ from typing import Any, Literal, Self, TypeAlias
 
 from ._changes import Appended, Change, Deleted, Edited, Gap, Position, Reacted, Trimmed
 from ._json import Json, Model, without_none
+from ._parts import with_part
 from ._state import StateChanged
 
 
@@ -246,6 +247,13 @@ class Message(Model):
     # These mark an agent's failure notice, and an answer that was cut.
     failed: bool = False
     truncated: bool = False
+    # Each has an `id`, a `type`, and a `text_offset` in UTF-16 code units.
+    parts: tuple[Json, ...] = field(default=(), hash=False)
+    supersedes: int | None = None
+    # For an agent's question: its job, and the length of that job's answer when it was asked.
+    job: str | None = None
+    answer_offset: int = 0
+    answer_parts: int = 0
 
     @property
     def time(self) -> datetime:
@@ -269,16 +277,24 @@ class Message(Model):
     def _changed_fields(self, change: Edited | Deleted | Reacted | Appended) -> Json:
         match change:
             case Edited(message=text, data=data, edited_at=at, streaming=streaming):
-                edit = {"message": text, "data": data, "edited_at": at, "streaming": streaming}
+                edit: Json = {
+                    "message": text,
+                    "data": data,
+                    "edited_at": at,
+                    "streaming": streaming,
+                }
+                edit["parts"] = change.parts
                 return edit | {it: True for it in ("failed", "truncated") if getattr(change, it)}
             case Deleted():
                 content: Json = {"message": "", "data": None, "reactions": (), "edited_at": None}
                 flags = {"deleted": True, "streaming": False, "interrupted": False}
+                content["parts"] = ()
                 return content | flags | {"mentions": (), "failed": False, "truncated": False}
             case Appended(text=text, end=end, interrupted=interrupted):
-                text = self.message + text
+                content = {"message": self.message + text}
+                content["parts"] = with_part(self.parts, change.part)
                 flags = {"failed": change.failed, "truncated": change.truncated}
-                return {"message": text, "streaming": not end, "interrupted": interrupted} | flags
+                return content | flags | {"streaming": not end, "interrupted": interrupted}
             case Reacted(key=key):
                 by_key = {reaction.key: reaction for reaction in self.reactions}
                 is_mine = change.on if change.me else key in by_key and by_key[key].me
@@ -289,7 +305,7 @@ class Message(Model):
     def _parse_field(name: str, value: Any) -> Any:
         if name == "reactions":
             return tuple(map(Reaction.from_json, value))
-        if name == "mentions":
+        if name in ("mentions", "parts"):
             return tuple(value)
         return Replies.from_json(value) if name == "replies" else value
 

@@ -16,6 +16,14 @@ async def find_posted_questions(http: Http, request: Json, waits: list[Wait]) ->
     """Sets the `posted` of the waits, if any of them has no identity."""
     if all(it.id for it in waits):
         return
+    question = request.get("question")
+    if not (question and all(it.id for it in waits[:-1])):
+        await _search(http, request, waits)
+    if question:
+        _assign(waits[-1:], [Message.from_json(question)])
+
+
+async def _search(http: Http, request: Json, waits: list[Wait]) -> None:
     posts, is_whole = await _read_questions(http, request, (waits[-1].answer or {}).get("seq"))
     start = 0
     unanswered: list[Wait] = []
@@ -37,7 +45,7 @@ async def find_posted_questions(http: Http, request: Json, waits: list[Wait]) ->
 
 
 def _assign(waits: list[Wait], questions: list[Message]) -> None:
-    # A question does not name its job, so with too many, any of them may belong to another.
+    # An old question does not name its job, so with too many, any of them may belong to another.
     if len(questions) > len(waits):
         return
     for wait in waits:
@@ -64,6 +72,7 @@ async def _read_questions(
             posts += [
                 it for it in messages if it.seq > start and it.agent == agent and not it.reply_to
             ]
+            posts = [it for it in posts if it.job in (None, request["job"])]
             if (before := messages[0].seq) <= start + 1:
                 return posts, True
     except AccordError as error:

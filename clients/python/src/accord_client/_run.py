@@ -11,8 +11,17 @@ from typing import Any
 from ._agents import Reply, Result
 from ._answer import cut
 from ._checkpoint import Checkpoint
-from ._errors import AccordError, LeaseLostError, PermanentError, ReplayError, RetryLater
+from ._errors import (
+    NOT_STREAMING,
+    AccordError,
+    CommandEditedError,
+    LeaseLostError,
+    PermanentError,
+    ReplayError,
+    RetryLater,
+)
 from ._failures import text_of
+from ._holds import Holds
 from ._http import Http
 from ._job import AsyncHandler, AsyncJob, duration_ms
 from ._json import Json, dumps, loads, without_none
@@ -31,7 +40,14 @@ _MESSAGE_BYTES_MAX_DEFAULT = 16 << 10
 _CUT_BYTES_MIN = 32
 
 
-async def run_job(http: Http, request: Json, handler: AsyncHandler, *, allow_edits: bool) -> None:
+async def run_job(
+    http: Http,
+    request: Json,
+    handler: AsyncHandler,
+    *,
+    allow_edits: bool,
+    holds: Holds | None = None,
+) -> None:
     """Runs the handler with heartbeats, and reports its result. A cancellation releases the job."""
     lease = Lease(http, request)
     try:
@@ -39,7 +55,7 @@ async def run_job(http: Http, request: Json, handler: AsyncHandler, *, allow_edi
     except ReplayError as error:
         await _report(lease, request, error, retry=False)
     else:
-        await _Run(http, AsyncJob(request, lease, checkpoint)).run(handler)
+        await _Run(http, AsyncJob(request, lease, checkpoint, holds)).run(handler)
 
 
 def webhook_request(body: bytes | str | Mapping[str, Any], headers: Mapping[str, str]) -> Json:
@@ -73,6 +89,7 @@ class _Run:
             ends: list[asyncio.Future[Any]] = [handling, ending, job._fatal]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             job._is_over = True
+            lease.end_hold()
             if lease.is_held:
                 await self._finish(handling)
             await self._await_handler(handling)
@@ -120,25 +137,27 @@ class _Run:
             is_permanent = is_refused or _find(PermanentError, error) is not None
             return await self._fail(error, retry=not is_permanent)
         try:
-            await self._complete(self._checkpoint.result or _completion(handling.result()))
+            await self._complete(_completion(handling.result()))
         except LeaseLostError:
             pass
         except (AccordError, TypeError, ValueError) as refusal:
             await self._fail(refusal, retry=not _is_permanent(refusal))
 
     async def _fail(self, error: BaseException, *, retry: bool) -> None:
+        advice = ""
         if retry:
             # The next attempt would repeat a parallel step that is not saved.
             await self._await_steps()
             try:
-                self._checkpoint.steps.forget_uncaught(error)
+                later = _find(RetryLater, error) is not None
+                advice = self._checkpoint.steps.forget_uncaught(error, retries_later=later)
             except ReplayError as fatal:
                 error, retry = fatal, False
         self._writer.close()
-        if retry and (self._checkpoint.steps.unsent or self._checkpoint.result):
+        if retry and self._checkpoint.steps.unsent:
             with suppress(AccordError):
                 await self._job._save()
-        await _report(self._lease, self._request, error, retry=retry)
+        await _report(self._lease, self._request, error, retry=retry, advice=advice)
 
     async def _complete(self, body: Json) -> None:
         """Stores the answer whole if the cluster can hold it, and otherwise cuts and marks it."""
@@ -156,13 +175,15 @@ class _Run:
         elif await self._act_if_fits("complete", body):
             return None
         elif writer.is_streamed:
+            # Only appends can store it.
             if writer.text is not None and text.startswith(writer.text):
                 await writer.write(text.removeprefix(writer.text))
-                return await self._complete(without_none(**body | {"message": None}))
-            # Only appends can store it, and only a new claim empties the answer.
-            release = self._checkpoint.for_release(body)
-            if has_level_12 and await self._act_if_fits("release", release):
-                return None
+            elif has_level_12:
+                await writer.replace(text)
+            else:
+                return await self._complete_cut(body, text)
+            self._job._has_skipped_text = self._checkpoint.lacks_text = False
+            return await self._complete(without_none(**body | {"message": None}))
         return await self._complete_cut(body, text)
 
     async def _complete_cut(self, body: Json, text: str) -> None:
@@ -185,7 +206,9 @@ class _Run:
         return True
 
 
-async def _report(lease: Lease, request: Json, error: BaseException, *, retry: bool) -> None:
+async def _report(
+    lease: Lease, request: Json, error: BaseException, *, retry: bool, advice: str = ""
+) -> None:
     trace = "".join(traceback.format_exception(error)).rstrip()
     log(logging.WARNING, f"attempt {request['attempt']} of job {request['job']} failed:\n{trace}")
     # Every reader of the channel sees `error`, and an exception's text may hold secrets.
@@ -194,6 +217,9 @@ async def _report(lease: Lease, request: Json, error: BaseException, *, retry: b
     body: Json = {"error": reason, "retry": retry}
     if lease.has_level_12:
         body["detail"] = f"{name}: {text_of(error)}"[:_DETAIL_CHARS_MAX]
+        body["detail"] += f" ({advice[:_DETAIL_CHARS_MAX]})" if advice else ""
+        if isinstance(error, CommandEditedError):
+            body["reason"] = "edited"
         if retry and isinstance(later := _find(RetryLater, error), RetryLater):
             body["retry_after_ms"] = min(duration_ms(later.after), _RETRY_AFTER_MS_MAX)
     # If this fails too, the lease expires, and the job is retried.
@@ -216,4 +242,6 @@ def _completion(result: object) -> Json:
 
 
 def _is_permanent(error: BaseException) -> bool:
-    return not isinstance(error, AccordError) or error.status in _PERMANENT_STATUSES
+    if not isinstance(error, AccordError):
+        return True
+    return error.status in _PERMANENT_STATUSES or error.problem == NOT_STREAMING

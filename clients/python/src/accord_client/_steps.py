@@ -1,22 +1,24 @@
 """The saved steps of a job, and the changes that the cluster does not have yet. No I/O.
 
-A step's record has its `value` and streamed `text`. Its earlier `failures` are in another
+A step's record has its `value` and its output. Its earlier `failures` are in another
 record, because version 0.5 expects a value under the step's name. A failure is saved before the
-next step or wait, which may be its fallback. It is removed if it ends the handler after all.
+next step or wait, which may be its fallback. If it ends the handler after all, it is removed,
+unless the handler has acted on it and does not raise RetryLater.
 """
 
 import asyncio
 from collections import Counter
 from dataclasses import dataclass
+from weakref import WeakSet
 
-from ._errors import ReplayError
-from ._failures import has_saved_type
+from ._errors import ReplayError, RetryLater
+from ._failures import has_saved_type, text_of
 from ._json import Json
 
 _FAILURES_PREFIX = "\0failures:"
 
 
-@dataclass
+@dataclass(eq=False)
 class _Failure:
     step: str
     error: BaseException
@@ -24,19 +26,15 @@ class _Failure:
     is_saved: bool
     # The number of failures before its step began.
     earlier: int
-    task: asyncio.Task[object] | None
-
-    def note_wrapper(self) -> None:
-        """Notes an exception that has ended the task before a fallback could begin in it."""
-        if self.task and self.task.done() and not self.task.cancelled():
-            wrapper = self.task.exception()
-            if wrapper is not None and wrapper.__context__ is self.error:
-                self.record["wrapper"] = type(wrapper).__name__
+    # The tasks that were running beside it, and so continue without knowing of it.
+    siblings: WeakSet[object]
+    # The other steps that have begun since, in this run. None stands for a question.
+    followers: set[str | None]
 
 
 class Steps:
     def __init__(self, records: dict[str, Json]) -> None:
-        # A record is replaced, and never changed in place.
+        # Each change replaces the record, so an upload can tell whether it is still current.
         self.records = records
         self.unsent: set[str] = set()
         # The steps whose own upload has not finished. Only a release sends them too.
@@ -68,9 +66,24 @@ class Steps:
         # The handler may try it again.
         earlier = self._begun.pop(name)
         self._failure_counts[name] += 1
-        self._failures.append(
-            _Failure(name, error, record, is_saved, earlier, asyncio.current_task())
-        )
+        siblings = WeakSet[object](asyncio.all_tasks() - {asyncio.current_task()})
+        self._failures.append(_Failure(name, error, record, is_saved, earlier, siblings, set()))
+
+    def follow(self, name: str | None, branch: object, handled: BaseException | None) -> None:
+        """Notes that a step or a question begins. `branch` is None for the handler's own."""
+        chain = self._behind(handled, with_context=True) if handled else []
+        for it in self._failures:
+            if it.step == name:
+                continue
+            it.followers.add(name)
+            is_sibling = branch in it.siblings or not isinstance(branch, asyncio.Task | None)
+            flags = (
+                {"is_followed"} if is_sibling and it not in chain else {"is_followed", "is_handled"}
+            )
+            if flags - it.record.keys():
+                it.record.update(dict.fromkeys(flags, True))
+                if it.is_saved:
+                    self._set_failures(it.step, self._saved_failures(it.step))
 
     def keep_failures_before(self, name: str) -> None:
         # Another try of the same step is not a fallback.
@@ -81,7 +94,6 @@ class Steps:
         for failure in self._failures[:count]:
             if not failure.is_saved:
                 failure.is_saved = True
-                failure.note_wrapper()
                 self._set_failures(
                     failure.step, [*self._saved_failures(failure.step), failure.record]
                 )
@@ -93,29 +105,44 @@ class Steps:
     def forget_failure(self, name: str, record: Json) -> None:
         self._set_failures(name, [it for it in self._saved_failures(name) if it is not record])
 
-    def forget_uncaught(self, error: BaseException) -> None:
-        """Lets the next attempt run the steps whose failures have ended the handler."""
-        causes = [(error, 0)]
+    def forget_uncaught(self, error: BaseException, *, retries_later: bool) -> str:
+        """Lets the next attempt run the steps whose failures have ended the handler.
+
+        Returns advice if a failure stays. Raises ReplayError if each replay would raise it again.
+        """
+        causes, advice = self._behind(error, with_context=False), ""
+        chain = self._behind(error, with_context=True)
+        for it in self._failures:
+            if it in causes and not has_saved_type(it.error, it.record):
+                raise ReplayError("a step's exception cannot be rebuilt", it.step)
+            has_result = any(self.records.get(name) for name in (it.step, *it.followers) if name)
+            is_last = not it.record.get("is_followed") or (retries_later and it.followers)
+            is_uncaught = it in chain and not it.record.get("is_handled")
+            if is_uncaught or (retries_later and it in causes) or (is_last and not has_result):
+                if it.is_saved:
+                    self.forget_failure(it.step, it.record)
+            elif it.record.get("is_handled") and (it in chain or not has_result):
+                advice = f"raise RetryLater to run {it.step!r} again"
+                if it in causes:
+                    reason = "a step has failed, and the handler has already acted on that"
+                    raise ReplayError(reason, advice, text_of(error)) from error
+        return advice
+
+    def _behind(self, error: BaseException, *, with_context: bool) -> list[_Failure]:
+        """Returns the failures among an error and its causes."""
+        causes, found = [(error, 0)], []
         for cause, start in causes:
             failures = [it for it in self._failures[start:] if it.error is cause]
-            for failure in failures:
-                if not has_saved_type(cause, failure.record):
-                    raise ReplayError("a step's exception cannot be rebuilt", failure.step)
-                if failure.is_saved:
-                    self.forget_failure(failure.step, failure.record)
+            found += failures
             # A failed step may be the fallback of any failure before it.
             earlier = min((it.earlier for it in failures), default=start)
             members = cause.exceptions if isinstance(cause, BaseExceptionGroup) else ()
-            for each in (cause.__cause__, self._wrapped_by(cause), *members):
+            is_implied = isinstance(cause, RetryLater) and not cause.__suppress_context__
+            context = cause.__context__ if with_context or is_implied else None
+            for each in (cause.__cause__, context, *members):
                 if each is not None and not any(each is it for it, _ in causes):
                     causes.append((each, earlier))
-
-    def _wrapped_by(self, error: BaseException) -> BaseException | None:
-        """Returns the error's context, unless a fallback may have run between the two."""
-        for it in self._failures:
-            if it.error is error.__context__ and it.record.get("wrapper") == type(error).__name__:
-                return it.error
-        return None
+        return found
 
     def _saved_failures(self, name: str) -> list[Json]:
         saved = self.records.get(_FAILURES_PREFIX + name, {})

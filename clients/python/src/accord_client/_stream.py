@@ -6,12 +6,14 @@ answers its frames in order.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from typing import Any
 
 from ._appends import WAITING_CHARS_MAX, Appends
 from ._errors import (
     ERA_CHANGED,
+    NOT_STREAMING,
     AccordError,
     ClosedError,
     EraChangedError,
@@ -22,6 +24,7 @@ from ._errors import (
 from ._http import Http
 from ._json import Json, dumps
 from ._models import Message
+from ._parts import Piece, copy_part
 from ._reader import LoopBound
 from ._retry import Retry
 from ._wire import Wire, connect, receive
@@ -73,15 +76,22 @@ class AsyncStream(LoopBound):
         write "" to detect that and to keep the message open.
         """
         text.encode()  # Rejects a lone surrogate here, where the caller can see the cause.
-        await self._wait(lambda: len(self._appends.waiting) < WAITING_CHARS_MAX)
+        await self._queue(text)
+
+    async def part(self, part: Mapping[str, Any]) -> None:
+        """Queues a part after the text so far, or in the place of an earlier one with its `id`."""
+        await self._queue(copy_part(part))
+
+    async def _queue(self, piece: Piece) -> None:
+        await self._wait(lambda: self._appends.waiting_chars < WAITING_CHARS_MAX)
         if self._error:
             raise self._error
         if self._appends.is_ending or self._is_stopped:
             raise StreamEndedError("the stream has ended")
         now = time.monotonic()
-        if text or now - self._queued_at >= _EMPTY_APPEND_INTERVAL_S:
+        if piece or now - self._queued_at >= _EMPTY_APPEND_INTERVAL_S:
             self._queued_at = now
-            self._appends.add(text)
+            self._appends.add(piece)
             self._notify()
         # Lets the text go out even if the caller awaits nothing else.
         await asyncio.sleep(0)
@@ -209,9 +219,11 @@ class AsyncStream(LoopBound):
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
         error = from_frame(answer)
-        if error.problem in ("/problems/not-streaming", "/problems/message-deleted"):
+        if error.problem in (NOT_STREAMING, "/problems/message-deleted"):
             self.interrupted = True
             raise StreamEndedError(str(error), error.status, error.problem)
+        if error.status == 400 and '"text" is missing' in str(error):
+            raise AccordError("the node is too old for parts", 501) from error
         if error.status not in (400, 429):
             raise error
         for _ in range(self._appends.in_flight - 1):
@@ -225,7 +237,7 @@ class AsyncStream(LoopBound):
                 frame = {"type": "append", "seq": self.seq, **append}
                 self._changed.set()
                 await socket.send(dumps(frame))
-                if not self._appends.waiting:
+                if not self._appends.waiting_chars:
                     await asyncio.sleep(_APPEND_INTERVAL_S)
             self._changed.clear()
             await self._changed.wait()

@@ -400,6 +400,7 @@ class Accord:
         attempts_max: int | None = None,
         backoff_max_ms: int | None = None,
         serial: bool | None = None,
+        parts: bool | None = None,
     ) -> AgentInfo:
         """Adds an agent to a server, or replaces its whole definition."""
         return self._loop.run(
@@ -418,6 +419,7 @@ class Accord:
                 attempts_max=attempts_max,
                 backoff_max_ms=backoff_max_ms,
                 serial=serial,
+                parts=parts,
             )
         )
 

@@ -76,12 +76,14 @@ class Channel:
         follows: str | None = None,
         timestamp: int | None = None,
         mentions: str | Iterable[str] = (),
+        supersedes: int | None = None,
     ) -> Message:
         """Posts a message once, however often it has to be sent, and returns it when it is durable.
 
         A second call with the same `key` returns the first one's message, also in another process.
         With `if_match`, the channel's last seq must be that number (in `era`). With `follows`, the
-        send with that key must be stored. Otherwise this raises a ConflictError.
+        send with that key must be stored. Otherwise this raises a ConflictError. In a conversation
+        with an agent, the message replaces the user's turns from the seq `supersedes` on.
         """
         return self._loop.run(
             self._channel.send(
@@ -96,6 +98,7 @@ class Channel:
                 follows=follows,
                 timestamp=timestamp,
                 mentions=name_list(mentions),
+                supersedes=supersedes,
             )
         )
 

@@ -1,6 +1,7 @@
 """Subscriptions, watches, consumers, streams and the user's channels for code without asyncio."""
 
 import threading
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Self
 
@@ -204,6 +205,10 @@ class Stream:
         write "" to detect that and to keep the message open.
         """
         self._loop.run(self._stream.write(text))
+
+    def part(self, part: Mapping[str, Any]) -> None:
+        """Queues a part after the text so far, or in the place of an earlier one with its `id`."""
+        self._loop.run(self._stream.part(part))
 
     def flush(self) -> None:
         """Waits until all written text is durable."""

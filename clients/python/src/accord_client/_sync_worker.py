@@ -1,16 +1,18 @@
 """Jobs and workers for code without asyncio. Each handler runs on its own thread."""
 
-from collections.abc import Callable, Iterable
+import sys
+from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
-from typing import TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, TypeVar, cast
 
 from ._agents import Result
-from ._job import AsyncHandler, AsyncJob, JobFields, record_text
+from ._branches import current_branch
+from ._job import AsyncHandler, AsyncJob, JobFields, record_output
 from ._json import Json, without_none
 from ._loop import LoopThread
 from ._models import Message
+from ._parts import Piece
 from ._threads import run_in_thread
-from ._waits import current_branch
 from ._worker import AsyncWorker
 
 T = TypeVar("T")
@@ -21,7 +23,8 @@ class Job(JobFields):
     """The argument of a handler, which runs again from its start after each wait or failure."""
 
     def __init__(self, loop: LoopThread, job: AsyncJob) -> None:
-        super().__init__(job._request)
+        self._load(job._request)
+        self._run = job._run
         self._loop = loop
         self._job = job
 
@@ -32,21 +35,29 @@ class Job(JobFields):
 
     def stream(self, text: str | Iterable[str]) -> None:
         """Adds text to the answer. An iterable is not read if its text is already there."""
-        if not self._job._skips_text():
-            for piece in [text] if isinstance(text, str) else text:
-                self._loop.run(self._job._write(piece))
+        if isinstance(text, str):
+            self._loop.run(self._job._write_text(text))
+            return
+        name = self._loop.run(self._job._begin_stream(current_branch()))
+        pieces: list[Piece] = []
+        try:
+            for piece in () if self._job._skips_text() else text:
+                pieces.append(self._loop.run(self._job._write_text(piece)))
+        except Exception as error:
+            self._loop.run(self._job._fail_stream(name, error, pieces))
+            raise
 
     def step(self, name: str, function: Callable[[], T]) -> T:
         """Calls a function and checkpoints its JSON result. A replay returns it without a call."""
-        if self._loop.run(self._job._begin_step(name, current_branch())):
+        if self._loop.run(self._job._begin_step(name, current_branch(), sys.exception())):
             try:
-                with record_text() as texts:
+                with record_output() as pieces:
                     value = function()
-                self._loop.run(self._job._save_step(name, value, texts))
+                self._loop.run(self._job._save_step(name, value, pieces))
             except BaseException as error:
-                self._loop.run(self._job._end_step(name, error, texts))
+                self._loop.run(self._job._end_step(name, error, pieces))
                 raise
-            self._loop.run(self._job._end_step(name, None, texts))
+            self._loop.run(self._job._end_step(name, None, pieces))
         return cast(T, self._job._step_value(name))
 
     def ask(
@@ -63,13 +74,25 @@ class Job(JobFields):
         `timeout` seconds without a reply, or after 30 days.
         """
         question = without_none(message=message, data=data)
-        return self._loop.run(self._job._wait(current_branch(), key, question, timeout))
+        return self._wait(key, question, timeout)
 
     def sleep(self, seconds: float | timedelta, *, key: str | None = None) -> None:
         """Ends this run. The next one begins after up to 30 days, and continues here."""
-        self._loop.run(self._job._wait(current_branch(), key, None, seconds))
+        self._wait(key, None, seconds)
+
+    def _wait(
+        self, key: str | None, question: Json | None, delay: float | timedelta | None
+    ) -> Message | None:
+        reply = self._loop.run(self._job._wait(current_branch(), key, question, delay))
+        if self._request is not self._job._request:
+            self._load(self._job._request)
+        return reply
 
     # generate_sync.py writes the rest of this class. Do not edit it.
+
+    def part(self, part: Mapping[str, Any]) -> None:
+        """Adds a part after the text so far, or in the place of an earlier one with its `id`."""
+        self._loop.run(self._job.part(part))
 
 
 class Worker:

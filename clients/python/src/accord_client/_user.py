@@ -32,7 +32,7 @@ class User:
         try:
             async with asyncio.timeout(self._http.timeout), self._asking:
                 if self._name is None:
-                    self._name = await self._ask_name()
+                    self._name = str((await self._hello("/api/connect"))["username"])
                 return self._name
         except TimeoutError:
             raise UnavailableError("no node gave the user's name in time") from None
@@ -66,15 +66,25 @@ class User:
             if error.status not in (400, 403):
                 raise
 
-    async def _ask_name(self) -> str:
+    async def check_supersedes(self, username: str | None) -> None:
+        """Raises an error for an older node, where the post could answer an open question."""
+        try:
+            async with asyncio.timeout(self._http.timeout):
+                hello = await self._hello(self.path("/api/connect", username))
+        except TimeoutError:
+            raise UnavailableError("no node listed its features in time") from None
+        if "parts" not in hello.get("features", ()):
+            raise AccordError("the node is too old for supersedes", 501)
+
+    async def _hello(self, path: str) -> Json:
         nodes, tokens = self._http.nodes, self._http.tokens
         retry = Retry(nodes, tokens)
         while True:
             url, token = nodes.current, None
             try:
                 token = await tokens.get()
-                async with connect(self._http, url, "/api/connect", token) as socket:
-                    return str((await receive(socket, "hello"))["username"])
+                async with connect(self._http, url, path, token) as socket:
+                    return await receive(socket, "hello")
             except AccordError as error:
                 await asyncio.sleep(retry.delay(error, url, token))
 

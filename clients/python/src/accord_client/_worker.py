@@ -3,10 +3,9 @@
 import asyncio
 from contextlib import suppress
 
-import httpx
-
 from ._checkpoint import has_level_12
 from ._errors import AccordError, ClosedError
+from ._holds import Holds
 from ._http import Http, LongPoll, needs_route, parse_json
 from ._job import AsyncHandler
 from ._json import Json, without_none
@@ -18,6 +17,8 @@ CONCURRENCY_DEFAULT = 4
 DRAIN_S_DEFAULT = 30.0
 # A stop waits for the claim in flight, because its response may hold a job.
 _CLAIM_WAIT_MS = 1000
+# The time that another worker gets to claim a job whose run it holds.
+_DECLINE_PAUSE_S = 0.2
 
 
 class AsyncWorker(LoopBound):
@@ -37,10 +38,15 @@ class AsyncWorker(LoopBound):
             raise ValueError("concurrency must be at least 1")
         super().__init__()
         self._http = http
-        self._claim = LongPoll(
-            http, path, without_none(lease_ms=lease_ms, steps=True), _CLAIM_WAIT_MS
-        )
-        self._polling: asyncio.Task[httpx.Response] | None = None
+        body = without_none(lease_ms=lease_ms, steps=True)
+        self._claim = LongPoll(http, path, body, _CLAIM_WAIT_MS)
+        # A peek takes no job, so a stop can abort it. An older node treats it as a claim.
+        self._first_peek = LongPoll(http, path, body | {"peek": True}, _CLAIM_WAIT_MS)
+        self._peek = LongPoll(http, path, body | {"peek": True})
+        self._next_poll = self._claim
+        self._polling: asyncio.Task[Json | None] | None = None
+        self._slot_freed = asyncio.Event()
+        self._holds = Holds(self._slot_freed.set, self._start)
         self._allow_edits = allow_edits
         self._is_cancelling = False
         self._handler = handler
@@ -87,10 +93,11 @@ class AsyncWorker(LoopBound):
             await asyncio.wait([self._claiming])
             # This comes first, because the claim could take a job that this worker releases.
             await self._end_claim()
+            self._holds.close()
             if self._jobs:
                 await asyncio.wait(self._jobs, timeout=self._drain_s)
-            self._cancel_jobs()
-            if self._jobs:
+            while self._jobs:
+                self._cancel_jobs()
                 await asyncio.wait(self._jobs)
         finally:
             self._http.on_close.discard(self._close)
@@ -98,31 +105,57 @@ class AsyncWorker(LoopBound):
     async def _claim_all(self) -> None:
         with suppress(ClosedError), needs_route("workers"):
             while True:
-                if len(self._jobs) >= self._concurrency:
-                    await asyncio.wait(self._jobs, return_when=asyncio.FIRST_COMPLETED)
+                if len(self._jobs) - self._holds.count >= self._concurrency:
+                    self._slot_freed.clear()
+                    await self._slot_freed.wait()
                     continue
-                self._polling = asyncio.create_task(self._claim.send())
-                await asyncio.wait([self._polling])
-                polling, self._polling = self._polling, None
-                if (response := polling.result()).status_code != 204:
-                    self._start(parse_json(response))
+                if self._next_poll is self._peek:
+                    request = await self._poll()
+                else:
+                    self._polling = asyncio.create_task(self._poll())
+                    await asyncio.wait([self._polling])
+                    polling, self._polling = self._polling, None
+                    request = polling.result()
+                if request:
+                    self._start(request)
+
+    async def _poll(self) -> Json | None:
+        """Sends one claim or peek, and returns the job to run."""
+        response = await self._next_poll.send()
+        if response.status_code == 204:
+            self._next_poll = self._first_peek
+            return None
+        body: Json = parse_json(response)
+        self._next_poll = self._claim if body.get("ready", True) else self._peek
+        if "ready" in body:
+            return None
+        if not self._holds.declines(body):
+            return body
+        with suppress(AccordError):
+            await Lease(self._http, body).abandon({})
+        await asyncio.sleep(_DECLINE_PAUSE_S)
+        return None
 
     async def _end_claim(self) -> None:
         """Releases the job of a claim in flight. If that would use an attempt, it runs the job."""
         with suppress(TimeoutError, AccordError):
             async with asyncio.timeout(CLEANUP_S_MAX):
-                if self._polling and (response := await self._polling).status_code != 204:
-                    request = parse_json(response)
+                if self._polling and (request := await self._polling):
                     if has_level_12(request) or self._is_cancelling:
                         await Lease(self._http, request).abandon({})
                     else:
                         self._start(request)
 
     def _start(self, request: Json) -> None:
-        running = run_job(self._http, request, self._handler, allow_edits=self._allow_edits)
+        if self._holds.resume(request):
+            return
+        running = run_job(
+            self._http, request, self._handler, allow_edits=self._allow_edits, holds=self._holds
+        )
         job = asyncio.create_task(running)
         self._jobs.add(job)
         job.add_done_callback(self._jobs.discard)
+        job.add_done_callback(lambda _: self._slot_freed.set())
 
 
 def _cancel_once(job: asyncio.Task[None]) -> None:
