@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use accord_raft::BATCH_CONTROL_LEVEL;
 use accord_raft::BatchAction;
 use accord_raft::FailingBatch;
 use accord_raft::Lag;
@@ -213,10 +212,10 @@ pub async fn isolate(
 pub async fn skip(
     State(app): State<Arc<App>>,
     named: Named,
-    body: Json<Ack>,
+    Json(body): Json<Ack>,
 ) -> Result<StatusCode, Problem> {
-    subscriptions::require_level(&app, BATCH_CONTROL_LEVEL).await?;
-    ack(State(app), named, body).await
+    subscriptions::skip(&app, &named, body.receipts).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn views_with_lag<'a>(

@@ -101,6 +101,7 @@ fn write_target(out: &mut Vec<u8>, target: &ChangeTarget) {
             write_json(out, text.as_str());
         }
     }
+    encode::write_parts(out, &target.parts);
 }
 
 /// Closes an array in which a comma follows each item.

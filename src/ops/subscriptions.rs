@@ -15,6 +15,7 @@ use accord_raft::Receipt;
 use accord_raft::Subscription;
 use accord_raft::machine::directory::SUBSCRIPTIONS_LEVEL;
 use accord_raft::machine::directory::SubscribeRejection;
+use accord_raft::machine::directory::subscriptions::AcknowledgeRejection;
 use accord_raft::machine::directory::subscriptions::EventType;
 use accord_raft::machine::directory::subscriptions::EventTypes;
 use accord_raft::machine::directory::subscriptions::SUBSCRIPTIONS_MAX;
@@ -203,18 +204,47 @@ pub async fn pull(
 
 /// Acknowledges all batches whose eras have not ended.
 pub async fn acknowledge(app: &App, named: &Named, texts: Vec<String>) -> Result<(), Problem> {
+    let (subscription, receipts, texts) = parse_distinct(app, named, texts).await?;
+    let each = (receipts.iter()).map(|receipt| app.node.acknowledge(&subscription, *receipt));
+    let detail = "The channels of \"receipts\" were restored or recovered, so their events are sent again. Any other \
+                  receipts are acknowledged.";
+    merge_results(texts, join_all(each).await, detail)
+}
+
+/// Acknowledges all batches that are reported as failing.
+pub async fn skip(app: &App, named: &Named, texts: Vec<String>) -> Result<(), Problem> {
+    require_level(app, BATCH_CONTROL_LEVEL).await?;
+    let (subscription, receipts, texts) = parse_distinct(app, named, texts).await?;
+    let detail = "The batches in \"receipts\" are not listed as failing now, so they were not skipped. List the failing \
+                  batches again. Any other receipts are skipped.";
+    merge_results(texts, app.node.skip(&subscription, &receipts).await, detail)
+}
+
+/// Parses receipts without their copies, each of which would be written. Also returns their texts.
+async fn parse_distinct(
+    app: &App,
+    named: &Named,
+    texts: Vec<String>,
+) -> Result<(Subscription, Vec<Receipt>, Vec<String>), Problem> {
     let (subscription, receipts) = parse_receipts(app, named, &texts).await?;
-    // Each copy of a receipt would be written.
-    let mut distinct: Vec<(Receipt, String)> = Vec::new();
+    let (mut distinct, mut distinct_texts) = (Vec::new(), Vec::new());
     for (receipt, text) in receipts.into_iter().zip(texts) {
-        if distinct.iter().all(|(known, _)| *known != receipt) {
-            distinct.push((receipt, text));
+        if !distinct.contains(&receipt) {
+            distinct.push(receipt);
+            distinct_texts.push(text);
         }
     }
-    let each = (distinct.iter()).map(|(receipt, _)| app.node.acknowledge(&subscription, *receipt));
-    let results = join_all(each).await;
+    Ok((subscription, distinct, distinct_texts))
+}
+
+/// Combines the results of a request's acknowledgements. `detail` explains the rejected ones.
+fn merge_results(
+    texts: Vec<String>,
+    results: Vec<Result<(), ExecuteError<AcknowledgeRejection>>>,
+    detail: &'static str,
+) -> Result<(), Problem> {
     let (mut expired, mut failure, mut has_written) = (Vec::new(), None, false);
-    for ((_, text), result) in distinct.into_iter().zip(results) {
+    for (text, result) in texts.into_iter().zip(results) {
         match result {
             Ok(()) => has_written = true,
             Err(ExecuteError::Rejected(_)) => expired.push(text),
@@ -231,8 +261,6 @@ pub async fn acknowledge(app: &App, named: &Named, texts: Vec<String>) -> Result
     if expired.is_empty() {
         return Ok(());
     }
-    let detail = "The channels of \"receipts\" were restored or recovered, so their events are sent again. Any other \
-                  receipts are acknowledged.";
     Err(Problem::new(kind::EXPIRED, detail).with_receipts(expired))
 }
 
@@ -287,7 +315,7 @@ fn check_name(named: &Named) -> Result<(), Problem> {
         .map_err(|reason| Problem::bad_request(format!("A subscription's name {reason}.")))
 }
 
-pub async fn require_level(app: &App, level: u32) -> Result<(), Problem> {
+async fn require_level(app: &App, level: u32) -> Result<(), Problem> {
     let checked = app.node.require_level(level).await;
     checked.map_err(|error| Problem::of_write(error, RetryAdvice::Idempotent))
 }

@@ -252,7 +252,11 @@ def receipts_for(origin, path):
     assert cluster.post(f"{origin}{SERVER}/channels", name="events").ok
     pull = cluster.post(f"{origin}{path.rpartition('/')[0]}/pull", wait_ms=30_000, lease_ms=3_600_000)
     assert pull.ok, pull.text
-    return [batch["receipt"] for batch in pull.json()["batches"]]
+    receipts = [batch["receipt"] for batch in pull.json()["batches"]]
+    if path.endswith("/skip"):
+        # A batch that is not failing can be skipped only as a repeat.
+        assert cluster.post(f"{origin}{path.removesuffix('skip')}ack", receipts=receipts).ok
+    return receipts
 
 
 def replace_code(request):

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a batch is acknowledged only after it has been written to standard output.
 
+use std::io;
+use std::time::Duration;
+
 use hyper::http::Method;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -22,8 +25,12 @@ use crate::subscriptions::Subscription;
 
 /// The wait of one pull. A closed pipe is noticed after it.
 const WAIT_MS: u64 = 1_000;
-/// Other workers get the same events if the reader of the output needs longer than a lease for this many.
+/// Limits the events that repeat if the reader of the output exits.
 const EVENTS_MAX: usize = 200;
+/// A third of the default lease.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// A reader that hangs loses its batches after about an hour.
+const RENEWALS_MAX: usize = 360;
 
 #[derive(Deserialize)]
 struct Pulled {
@@ -67,8 +74,10 @@ pub(super) async fn run(
             }
             continue;
         }
-        let receipts: Vec<_> = batches.iter().map(|it| &it.receipt).collect();
-        if let Err(error) = batches.iter().try_for_each(|batch| print(output, batch)) {
+        let receipts: Vec<_> = batches.iter().map(|it| it.receipt.clone()).collect();
+        let extend = post("extend", json!({ "receipts": receipts }));
+        let print_all = move || batches.iter().try_for_each(|batch| print(output, batch));
+        if let Err(error) = with_renewals(nodes, &extend, RENEWAL_INTERVAL, print_all).await {
             let nack = post("nack", json!({ "receipts": receipts, "delay_ms": 0 }));
             // Otherwise the leases expire.
             let _ = nodes.current().fetch::<IgnoredAny>(&nack).await;
@@ -81,6 +90,27 @@ pub(super) async fn run(
             }
             result => result.map(drop)?,
         }
+    }
+}
+
+/// Runs `work` on another thread, and sends `extend` periodically until it ends.
+async fn with_renewals(
+    nodes: &Nodes,
+    extend: &Request,
+    interval: Duration,
+    work: impl FnOnce() -> Result<(), Error> + Send + 'static,
+) -> Result<(), Error> {
+    let renewing = async {
+        for _ in 0..RENEWALS_MAX {
+            accord_raft::pause(interval).await;
+            // A failure only causes a repeat, and an earlier version lacks the route.
+            let _ = nodes.fetch::<IgnoredAny>(extend).await;
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        result = accord_raft::blocking(work) => result.map_err(io::Error::other)?,
+        never = renewing => never,
     }
 }
 
@@ -135,4 +165,30 @@ fn to_text(event: &str) -> Result<String, Error> {
         "gap" => line(&format!("gap: {}", fields["reason"])),
         _ => line(event),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn renewals_continue_during_blocked_output_and_after_a_refusal() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let nodes = Nodes::local(&listener.local_addr().unwrap().to_string(), "key").unwrap();
+        let wait_for_renewals = move || {
+            for stream in listener.incoming().take(2) {
+                let (mut stream, mut line) = (stream?, String::new());
+                BufReader::new(&stream).read_line(&mut line)?;
+                assert!(line.starts_with("POST /extend "), "{line}");
+                stream.write_all(b"HTTP/1.1 409 Conflict\r\nconnection: close\r\n\r\n")?;
+            }
+            Ok(())
+        };
+        let extend = Request::write(Method::POST, "extend");
+        let renewing = with_renewals(&nodes, &extend, Duration::ZERO, wait_for_renewals);
+        renewing.await.unwrap();
+    }
 }

@@ -5,7 +5,8 @@
 /**
  * @typedef {{type: "message", pos: string} & Message
  *   | Exclude<Change, {type: "edited" | "appended"}>
- *   | Extract<Change, {type: "edited" | "appended"}> & {username?: string, agent?: string, message?: string}
+ *   | Extract<Change, {type: "edited" | "appended"}> & {username?: string, agent?: string, message?: string,
+ *       parts?: Message["parts"]}
  *   | {type: "state", pos: string, set: Record<string, any>, deleted: string[], snapshot?: boolean,
  *       partial?: boolean, updated?: string, versions?: Record<string, string>}
  *   | {type: "channel_created", name: string, private: boolean, direct: boolean, timestamp: number}

@@ -74,7 +74,7 @@ fn a_pushed_batch_is_halved_only_after_a_413_or_on_request() {
         room.post(&["1", "poison", "3", "4"]).await;
         let definition = json!({ "from": "start", "endpoint": "sink", "types": ["message"] });
         let worker = Worker::create(&room.api, PATH, definition).await;
-        let mut ids = Vec::new();
+        let (mut ids, mut outdated) = (Vec::new(), None);
         for (after, pos, action, status) in [
             ("0", "4", None, 413),
             ("0", "2", None, 500),
@@ -92,9 +92,15 @@ fn a_pushed_batch_is_halved_only_after_a_413_or_on_request() {
             let batch = call.json()["batches"][0].clone();
             assert_eq!([&batch["after"], &batch["pos"]], [after, pos]);
             ids.push(call.key.clone());
+            if let Some(body) = outdated.take() {
+                worker
+                    .refused(("POST", "/skip"), body, 409, "not listed")
+                    .await;
+            }
             if let Some(action) = action {
-                let failing = worker.failing().await;
-                worker.ok("POST", action, receipts(&[failing])).await;
+                let body = receipts(&[worker.failing().await]);
+                worker.ok("POST", action, body.clone()).await;
+                outdated = (action == "/isolate").then_some(body);
             }
             call.respond(status, "").await;
         }

@@ -244,7 +244,8 @@ fn an_edit_and_the_end_of_a_stream_have_the_author_and_the_whole_text() {
         let room = room(&cluster.api(1)).await;
         let stream = json!({ "message": "a", "streaming": true });
         room.post_with(stream).await;
-        let end = json!({ "index": 0, "text": "b", "end": true });
+        let part = json!({ "id": "p", "type": "step-start" });
+        let end = json!({ "index": 0, "text": "b", "part": part, "end": true });
         room.send("POST", "/messages/1/append", end).await;
         room.post(&["tpyo"]).await;
         room.edit(2, "typo").await;
@@ -254,6 +255,7 @@ fn an_edit_and_the_end_of_a_stream_have_the_author_and_the_whole_text() {
             let worker = Worker::create(&cluster.api(node), &path, definition).await;
             let batch = worker.pull(json!({})).await.remove(0);
             assert_eq!(summary(&batch), ["appended ab b", "edited typo"]);
+            assert_eq!(batch["events"][0]["parts"][0]["id"], "p");
             assert_eq!(
                 [0, 1].map(|at| &batch["events"][at]["username"]),
                 ["ann"; 2]

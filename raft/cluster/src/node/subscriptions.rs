@@ -191,6 +191,34 @@ impl Node {
         subscription: &Subscription,
         receipt: Receipt,
     ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
+        self.end_batch(subscription, receipt, true).await
+    }
+
+    /// Acknowledges the batches that are reported as failing, and returns the result for each receipt. A repeat succeeds.
+    /// Any other receipt is `Expired`: its batch may have been halved since, and then has events that do not fail.
+    pub async fn skip(
+        &self,
+        subscription: &Subscription,
+        receipts: &[Receipt],
+    ) -> Vec<Result<(), ExecuteError<AcknowledgeRejection>>> {
+        let failing = control::failing(self.groups(), subscription.id).await;
+        let mut requests = Vec::new();
+        for &receipt in receipts {
+            let mut reported = failing.iter().map(|it| it.batch.receipt);
+            let is_reported =
+                reported.any(|it| (it.group, it.pos()) == (receipt.group, receipt.pos()));
+            requests.push(self.end_batch(subscription, receipt, is_reported));
+        }
+        join_all(requests).await
+    }
+
+    /// Acknowledges a batch. Unless it `may_advance` the channel's cursor, only a repeat succeeds.
+    async fn end_batch(
+        &self,
+        subscription: &Subscription,
+        receipt: Receipt,
+        may_advance: bool,
+    ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
         let (groups, id) = (self.groups(), GroupId(receipt.group));
         let Some(cursor) = receipt.cursor else {
             return self.acknowledge_deletion(subscription, receipt).await;
@@ -208,7 +236,10 @@ impl Node {
         }
         let operation = take::acknowledgement(subscription, cursor, receipt.lease);
         let result = match find().map_err(|_| WriteError::NoLeader)? {
-            Some(channel) => (self.advance_cursor(&Arc::new(channel), &operation, receipt)).await,
+            Some(channel) => {
+                self.advance_cursor(&Arc::new(channel), &operation, receipt, may_advance)
+                    .await
+            }
             None => Err(WriteError::Deleted.into()),
         };
         match result {
@@ -293,14 +324,16 @@ impl Node {
         channel: &Arc<Channel>,
         operation: &Acknowledge,
         receipt: Receipt,
+        may_advance: bool,
     ) -> Result<(), ExecuteError<AcknowledgeRejection>> {
-        // A stale read can only miss a repeat, which then costs a write.
-        let checked = self.agenda(
-            channel,
-            Consistency::Stale,
-            AgendaQuery::IsStored(*operation),
-        );
+        let consistency = match may_advance {
+            // A stale read can only miss a repeat, which then costs a write.
+            true => Consistency::Stale,
+            false => Consistency::Linearizable,
+        };
+        let checked = self.agenda(channel, consistency, AgendaQuery::IsStored(*operation));
         let is_stored = match checked.await {
+            Ok(QueryResult::Checked(false)) if !may_advance => return Err(EXPIRED),
             Ok(QueryResult::Checked(is_stored)) => is_stored,
             Err(ReadError::NotFound) => return Err(WriteError::Deleted.into()),
             Ok(_) | Err(_) => return Err(WriteError::NoLeader.into()),

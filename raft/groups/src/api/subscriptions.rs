@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use accord_machine::Committed;
 use accord_machine::Pos;
 use accord_machine::Text;
+use accord_machine::channel::MessagePart;
 use accord_machine::directory::subscriptions::SubscriptionId;
 use accord_machine::directory::visibility::Visibility;
 use accord_transport::NodeId;
@@ -70,8 +71,9 @@ pub struct ChangeTarget {
     pub pos: Pos,
     pub username: Text,
     pub agent: Option<Text>,
-    /// The whole text, if the change ends a stream.
+    /// The whole text and all parts, if the change ends a stream.
     pub text: Option<Text>,
+    pub parts: Vec<MessagePart>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -163,7 +165,8 @@ impl EventBatch {
 
     #[must_use]
     pub fn text_bytes(&self) -> usize {
-        let texts = self.fields.targets.iter().filter_map(|it| it.text.as_ref());
+        let targets = self.fields.targets.iter();
+        let texts = targets.flat_map(|it| it.parts.iter().map(|part| &part.json).chain(&it.text));
         let events = self.events.events().map(|it| it.text_bytes());
         events.chain(texts.map(|it| it.len())).sum()
     }

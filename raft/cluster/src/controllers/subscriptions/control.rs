@@ -65,7 +65,7 @@ pub(crate) async fn act(
 }
 
 /// Lists the failing batches of the nodes that respond, oldest channel first.
-pub(super) async fn failing(groups: &Arc<Groups>, id: SubscriptionId) -> Vec<FailingBatch> {
+pub(crate) async fn failing(groups: &Arc<Groups>, id: SubscriptionId) -> Vec<FailingBatch> {
     if !groups.witness.has_level(BATCH_CONTROL_LEVEL) {
         return Vec::new();
     }

@@ -1,4 +1,4 @@
-//! Adds the author to a batch's edits, and the author and the whole text to the ends of its streams.
+//! Adds the author to a batch's edits, and the author, the whole text and the parts to the ends of its streams.
 
 use accord_machine::Message;
 use accord_machine::Text;
@@ -42,11 +42,13 @@ pub(super) async fn add(
         batch.events.changes.push(change);
         // A clone would keep the message's whole log entry in memory.
         let copy = |text: &Text| Text::from(text.as_str());
+        let parts = if has_text { message.parts() } else { &[] };
         batch.fields.targets.push(ChangeTarget {
             pos,
             username: copy(&message.username),
             agent: message.agent.as_ref().map(copy),
             text: has_text.then(|| copy(&message.body)),
+            parts: parts.to_vec(),
         });
         if limit.take(message.text_bytes()).is_break() {
             batch.truncate(pos);

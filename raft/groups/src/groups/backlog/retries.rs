@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - The limit grows only once the last halved range is acknowledged, so halving is a binary search for a failing event.
+//! - A reported pulled batch has one event, so skipping it drops no other.
 //! - A pushed batch is halved only on request, because its receiver recognizes a repeat by its range.
 
 use accord_machine::Pos;
@@ -45,6 +46,9 @@ impl Retries {
         self.failures = self.failures.saturating_add(1);
         if sent.events <= 1 || !may_halve {
             self.repeats = self.repeats.saturating_add(1);
+            if !sent.is_pushed && self.failures >= REPORTED_FAILURES {
+                self.events_max = Some(1);
+            }
             return Retry::Again(self.repeats - 1);
         }
         self.events_max = Some(sent.events.div_ceil(2));
@@ -143,6 +147,19 @@ pub(super) mod tests {
             assert_eq!((retries.failing(), retries.fail()), (None, Retry::Fresh));
             assert_eq!(deliver(&mut retries, bad, 500, true).events, 100);
         }
+    }
+
+    #[test]
+    fn later_events_do_not_join_a_reported_event() {
+        let mut retries = Retries::default();
+        for _ in 0..REPORTED_FAILURES {
+            retries.sent = Some(Box::new(sent(0, 1)));
+            retries.fail();
+        }
+        assert_eq!(
+            (retries.failing(), retries.events_max),
+            (Some(sent(0, 1)), Some(1))
+        );
     }
 
     #[test]
