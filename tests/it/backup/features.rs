@@ -5,6 +5,8 @@ use serde_json::json;
 
 use super::restoring::{moment, send, texts};
 use super::{Backups, overview, time_text};
+use crate::agents::stage::Room;
+use crate::agents::workers::Held;
 use crate::agents::{endpoint, openai, reply_to, with_replies};
 use crate::client_commands::{accord, finish, stdout};
 use crate::erasure::{delete, path_of, request_erasure, wait_erased};
@@ -120,6 +122,57 @@ fn agent_jobs_wait_for_the_resume() {
         for command in [running, queued, last] {
             let expected = accord_jepsen::agents::Endpoint::answer_to(&command.id);
             assert_eq!(reply_to(&all, &command).message, expected);
+        }
+    });
+}
+
+#[test]
+fn saved_steps_and_parts_return_from_a_base_and_from_increments() {
+    const LEASE_MS: u64 = 3_600_000;
+    run(180, async {
+        let (cluster, backups) = (own_cluster(1).await, Backups::new());
+        let api = cluster.api(1);
+        let channel = api.new_channel().await.unwrap();
+        let agent = format!("/api/servers/{}/agents/bot", channel.server);
+        send(
+            &api,
+            "PUT",
+            &agent,
+            json!({ "kind": "worker", "reply": "stream" }),
+        )
+        .await;
+        let mut room = Room { api, channel };
+        room.post(&["/bot go"]).await;
+        let (mut steps, mut states) = (json!({}), Vec::new());
+        for (number, backup) in (1..).zip(["1", "2", "3"]) {
+            let held = Held::claim(&room.api, &agent, LEASE_MS).await;
+            for (index, id) in [backup, "replaced", "replaced"].into_iter().enumerate() {
+                let part = json!({ "id": id, "type": "data-n", "data": [number, index] });
+                let append = json!({ "index": index, "text": "é", "part": part });
+                held.act(&room.api, "append", append).await;
+            }
+            steps[backup] = json!(number);
+            let wait = json!({ "for_ms": 0, "steps": { backup: number } });
+            held.act(&room.api, "wait", wait).await;
+            if number == 3 {
+                // Erasure removes steps and parts from log entries that no backup has read.
+                request_erasure(&room.api).await;
+                wait_erased(&room.api, 1).await;
+            }
+            let created = backups.create(&cluster).await;
+            assert!(number != 2 || created["continuous"] == true, "{created}");
+            let reply = room.get("/messages/2").await;
+            assert_eq!(reply["parts"].as_array().unwrap().len(), number + 1);
+            states.push((backup, steps.clone(), reply));
+        }
+        // The second backup includes the first.
+        for (backup, steps, reply) in &states[1..] {
+            let restored = backups.restored(1, &["--backup", backup]).await;
+            room.api = restored.api(1);
+            stdout(finish(&mut accord(&restored, &["cluster", "resume"]), "").await);
+            let held = Held::claim(&room.api, &agent, LEASE_MS).await;
+            assert_eq!(held.job["steps"], *steps);
+            assert_eq!(room.get("/messages/2").await, *reply);
         }
     });
 }

@@ -1,8 +1,12 @@
 //! Data that earlier builds stored opens whole. A fixture is never rebuilt: a new format gets a new one.
 
+mod level_12;
+
 use std::process::Command;
 
-use accord_jepsen::{Api, ChannelRef, Cluster, post_until_acknowledged, wait_until};
+use accord_jepsen::{
+    Api, ChannelRef, Cluster, ClusterOptions, post_until_acknowledged, wait_until,
+};
 use serde_json::{Value, json};
 
 use crate::changes::{call, column, connect, get, ok, until};
@@ -63,7 +67,11 @@ pub async fn start_from(fixture: &str) -> Cluster {
 }
 
 async fn start_nodes_from(nodes: u64, fixture: &str) -> Cluster {
-    let cluster = Cluster::prepare(options(nodes)).unwrap();
+    start_with(options(nodes), fixture).await
+}
+
+async fn start_with(options: ClusterOptions, fixture: &str) -> Cluster {
+    let cluster = Cluster::prepare(options).unwrap();
     for node in cluster.ids() {
         std::fs::create_dir_all(cluster.data_dir(node)).unwrap();
         let mut tar = Command::new("tar");
