@@ -18,7 +18,7 @@ use super::history::TeamAction;
 
 type Counter = fn(&History) -> usize;
 
-const COUNTERS: [(&str, Counter); 37] = [
+const COUNTERS: [(&str, Counter); 40] = [
     ("conditional transactions", |history| {
         let all = history.transactions.iter();
         all.filter(|it| it.outcome.is_acknowledged() && !it.transaction.conditions.is_empty())
@@ -141,14 +141,19 @@ const COUNTERS: [(&str, Counter); 37] = [
             it.action == Action::Complete(None) && it.outcome.is_acknowledged()
         })
     }),
+    ("releases", |history| {
+        steps(history, |it| {
+            matches!(it.action, Action::Release(_)) && it.outcome.is_acknowledged()
+        })
+    }),
     ("refused leases", |history| {
         steps(history, |it| matches!(it.outcome, Outcome::Rejected(_)))
     }),
-    ("claims with a checkpoint", |history| {
+    ("claims with a checkpoint and steps", |history| {
         history
             .leases
             .iter()
-            .filter(|it| it.checkpoint.is_some())
+            .filter(|it| it.checkpoint.is_some() && it.saved.is_some())
             .count()
     }),
     ("claims with an input", |history| {
@@ -159,6 +164,8 @@ const COUNTERS: [(&str, Counter); 37] = [
         history.acknowledged_batches
     }),
     ("repeated batches", |history| history.repeated_batches),
+    ("extended batches", |history| history.extended_batches),
+    ("skipped batches", |history| history.skipped_batches),
     ("full backups", |history| {
         history.backups.iter().filter(|it| it.is_full).count()
     }),

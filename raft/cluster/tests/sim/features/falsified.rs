@@ -1,5 +1,6 @@
 //! Proves that the checks can fail: each falsification of a correct run's history must be reported.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::rc::Rc;
 
@@ -14,6 +15,7 @@ use accord_raft::machine::channel::Transacted;
 use accord_raft::machine::directory::members::Change;
 use accord_raft::sim::Bug;
 use accord_storage::sim::Loss;
+use uuid::Uuid;
 
 use super::STAGE_MS_MAX;
 use super::check;
@@ -125,10 +127,13 @@ const MEMBERS: &[Falsification] = &[
 
 const STREAMS: &[Falsification] = &[
     ("lacks the acknowledged Append", |history| {
-        ended_stream(history).reads[0].1 = "first0,".into();
+        ended_stream(history).reads[0].1.body = "first0,".into();
     }),
     ("has text that no append 1 wrote", |history| {
-        ended_stream(history).reads[0].1 = "first0,first0,".into();
+        ended_stream(history).reads[0].1.body = "first0,first0,".into();
+    }),
+    ("has other parts", |history| {
+        ended_stream(history).reads[0].1.details = None;
     }),
     ("behind a reused index was accepted", |history| {
         let mut appends = ended_stream(history).appends.iter_mut();
@@ -333,6 +338,26 @@ const WORKERS: &[Falsification] = &[
     ("lacks the last checkpoint", |history| {
         let lease = history.leases.iter_mut().find(|it| it.checkpoint.is_some());
         lease.expect(EXERCISED).checkpoint = Some("other".to_owned());
+    }),
+    ("lacks a saved step", |history| {
+        let saved = history.leases.iter_mut().filter_map(|it| it.saved.as_mut());
+        saved.for_each(BTreeMap::clear);
+    }),
+    ("has a step that no action saved", |history| {
+        let saved = history.leases.iter_mut().find_map(|it| it.saved.as_mut());
+        saved.expect(EXERCISED).insert("1".into(), "1".into());
+    }),
+    ("has another attempt after a release", |history| {
+        let mut first = history.leases[0].clone();
+        (first.job, first.steps, first.is_orphan) = (Uuid::nil(), Vec::new(), false);
+        let mut next = first.clone();
+        (next.number, next.attempt) = (first.number + 1, first.attempt + 1);
+        first.steps.push(Step {
+            action: Action::Release(None),
+            span: first.span,
+            outcome: Outcome::Acknowledged(()),
+        });
+        history.leases.extend([first, next]);
     }),
     ("lacks the answer to its question", |history| {
         history

@@ -70,6 +70,8 @@ pub(super) struct History {
     pub restored_leases: Vec<bool>,
     pub acknowledged_batches: usize,
     pub repeated_batches: usize,
+    pub extended_batches: usize,
+    pub skipped_batches: usize,
     pub comparisons: Vec<Comparison>,
     pub backups: Vec<Rc<Backup>>,
     /// The data of each node at the end of the run.
@@ -168,8 +170,8 @@ pub(super) struct Stream {
     pub channel: usize,
     pub seq: u64,
     pub appends: Vec<AppendRequest>,
-    /// The text in linearizable reads.
-    pub reads: Vec<(Span, Text)>,
+    /// The message in linearizable reads.
+    pub reads: Vec<(Span, Message)>,
 }
 
 #[derive(Clone, Debug)]
@@ -321,6 +323,8 @@ pub(super) struct Lease {
     pub attempt: u32,
     pub span: Span,
     pub checkpoint: Option<String>,
+    /// The job's saved steps, if they were read after the claim.
+    pub saved: Option<BTreeMap<String, String>>,
     pub has_input: bool,
     /// Whether the job has lost its command.
     pub is_orphan: bool,
@@ -340,6 +344,8 @@ pub(super) struct Step {
 pub(super) enum Action {
     Append(String),
     Checkpoint(String),
+    /// With a checkpoint, it empties the answer. Without one, it is the lease's first action, and keeps the answer.
+    Release(Option<String>),
     Sleep,
     /// Waits until the asker answers a question.
     Ask,
@@ -450,6 +456,14 @@ impl History {
 }
 
 impl Action {
+    /// Returns the action's checkpoint, which is also the name and the value of a step that it saves.
+    pub fn checkpoint(&self) -> Option<&String> {
+        match self {
+            Action::Checkpoint(checkpoint) | Action::Release(Some(checkpoint)) => Some(checkpoint),
+            _ => None,
+        }
+    }
+
     pub fn ends_lease(&self) -> bool {
         !matches!(self, Action::Append(_) | Action::Checkpoint(_))
     }

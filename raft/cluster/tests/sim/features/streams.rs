@@ -11,7 +11,9 @@ use accord_raft::Draft;
 use accord_raft::DraftExtras;
 use accord_raft::Node;
 use accord_raft::machine::channel::Append;
+use accord_raft::machine::channel::AppendFields;
 use accord_raft::machine::channel::ChangeRejection;
+use accord_raft::machine::channel::NewPart;
 use accord_raft::machine::channel::SocketAppend;
 use accord_raft::names::MessageBody;
 use accord_storage::sim::random;
@@ -62,6 +64,16 @@ pub(super) async fn write(common: &Common, node: &Node, channel: usize) {
         }
     }
     writer.read().await;
+}
+
+/// Returns the id and the JSON of an append's part, if it has one. The part "a" is replaced twice.
+pub(super) fn part_of(index: usize, text: &str) -> Option<(&'static str, String)> {
+    let id = match index {
+        1 | 3 | 5 => "a",
+        2 => "b",
+        _ => return None,
+    };
+    Some((id, format!(r#"{{"id":"{id}","type":"{text}"}}"#)))
 }
 
 impl<'a> Writer<'a> {
@@ -118,12 +130,15 @@ impl<'a> Writer<'a> {
             });
             (appends.len() - 1, span)
         };
+        let part = part_of(index, &text);
+        let part = part.as_ref().map(|(id, json)| NewPart { id, json });
         let append = SocketAppend {
             append: Append {
                 seq: self.seq,
                 author: AUTHOR,
                 index: index as u64,
                 text: &text,
+                fields: AppendFields { part },
                 is_end: index == APPENDS,
             },
             socket,
@@ -163,7 +178,7 @@ impl<'a> Writer<'a> {
         let message = found.await.ok()?.messages.pop();
         let message = message.filter(|message| !message.is_deleted())?;
         let history = &mut self.common.features.history.borrow_mut();
-        let read = (history.end(span), message.body);
+        let read = (history.end(span), message);
         history.streams[self.stream].reads.push(read);
         Some(())
     }

@@ -1,7 +1,8 @@
 //! Workers that mirror all channels through durable subscriptions.
 //!
-//! A worker vanishes with its node. It also drops batches, gives them back, and applies them after its lease has
-//! ended. One subscription has no worker before the end of the run, so its channels sleep, move and lose messages.
+//! A worker vanishes with its node. It also drops batches, gives them back, extends their leases, and applies them
+//! after its lease has ended. One channel's batches all fail until an event has been skipped. One subscription has no
+//! worker before the end of the run, so its channels sleep, move and lose messages.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use accord_raft::BATCHES_MAX;
+use accord_raft::BatchAction;
 use accord_raft::Consistency;
 use accord_raft::EventBatch;
 use accord_raft::Node;
@@ -53,6 +55,8 @@ const REST_MS_MAX: u64 = 1_500;
 const EVENTS_MAX: [usize; 3] = [3, 50, 1_000];
 /// A worker handles this attempt properly. The backoff of later ones would prolong the run.
 const LAST_FAILING_ATTEMPT: u32 = 3;
+/// The index of the channel in which an event is skipped.
+const FAILING_CHANNEL: usize = 1;
 /// The time for which retention and expiring streams can keep a mirror and a fresh read apart.
 const MISMATCH_MS_MAX: u64 = 10_000;
 const PAGE_ITEMS: usize = 1_000;
@@ -194,6 +198,10 @@ async fn read_without_lag(common: &Common, node: &Node, kind: Kind) -> Option<Co
     Some(copies)
 }
 
+fn receipt_of(subscription: &Subscription, batch: &EventBatch) -> Receipt {
+    Receipt::parse(&subscription.id, &batch.receipt).expect("the subscription has issued it")
+}
+
 impl Worker {
     async fn run(self) {
         loop {
@@ -215,20 +223,25 @@ impl Worker {
             events_max: EVENTS_MAX[if may_fail { below(EVENTS_MAX.len()) } else { 2 }],
             batches_max: BATCHES_MAX,
         };
-        let batches = self.pull(subscription, pull).await;
-        let receipt = |it: &EventBatch| {
-            Receipt::parse(&subscription.id, &it.receipt).expect("the subscription has issued it")
-        };
+        let mut batches = self.pull(subscription, pull).await;
+        if may_fail && self.common.features.history.borrow().skipped_batches == 0 {
+            let channel = channels::get(&self.common, FAILING_CHANNEL).id;
+            if let Some(index) = batches.iter().position(|it| it.channel == channel) {
+                Box::pin(self.fail_or_skip(subscription, &batches.remove(index))).await;
+            }
+        }
+        let receipt = |it: &EventBatch| receipt_of(subscription, it);
+        let receipts: Vec<_> = batches.iter().map(receipt).collect();
         let is_failing = is_failing && batches.iter().all(|it| it.attempt < LAST_FAILING_ATTEMPT);
-        let failure = is_failing.then(|| random() % 4);
+        let failure = is_failing.then(|| random() % 6);
         match failure {
             Some(0) => {
-                let receipts: Vec<_> = batches.iter().map(receipt).collect();
                 let returning = (self.node).return_batches(subscription, &receipts, None, None);
                 return returning.await;
             }
             Some(1) => return,
             Some(2) => pause(random() % STALL_MS_MAX).await,
+            Some(4..) => self.outlast_lease(subscription, &receipts).await,
             _ => {}
         }
         let mirror = self.mirrors.of(self.kind);
@@ -245,6 +258,60 @@ impl Worker {
             }
         };
         join_all(batches.iter().map(acknowledge)).await;
+    }
+
+    /// Gives a batch back. If it is reported as failing, applies it as a manager would by hand, and skips it.
+    async fn fail_or_skip(&self, subscription: &Subscription, batch: &EventBatch) {
+        let Worker { common, node, .. } = self;
+        let receipts = [receipt_of(subscription, batch)];
+        let lags = node.lag(std::slice::from_ref(subscription)).await;
+        node.return_batches(subscription, &receipts, Some(0), None)
+            .await;
+        let mut failing = lags.iter().flatten().flat_map(|it| &it.failing);
+        if !failing.any(|it| it.batch.receipt == receipts[0]) {
+            return;
+        }
+        if batch.boundaries().count() > 1 {
+            let what = format!("a failing batch was reported with several events: {batch:?}");
+            common.checker.borrow_mut().violation(what);
+        }
+        let mirror = self.mirrors.of(self.kind);
+        mirror.borrow_mut().apply(batch);
+        if node.skip(subscription, &receipts).await[0].is_ok() {
+            mirror.borrow_mut().acknowledge(batch);
+            common.features.history.borrow_mut().skipped_batches += 1;
+        }
+    }
+
+    /// Extends short leases, and checks that they still run after their first deadline.
+    async fn outlast_lease(&self, subscription: &Subscription, receipts: &[Receipt]) {
+        let Worker { common, node, .. } = self;
+        let (began, roster) = (Instant::now(), node.roster());
+        let extend = BatchAction::Extend {
+            lease_ms: Some(LEASE_MS),
+        };
+        let extended = node.act_on_batches(subscription, receipts, extend).await;
+        common.features.history.borrow_mut().extended_batches += extended.len();
+        pause(2 * SHORT_LEASE_MS).await;
+        let kept = node.act_on_batches(subscription, &extended, extend).await;
+        // A lease also ends with its channel or its node. Only this node is known to have survived.
+        let must_run = |it: &Receipt| {
+            it.node == node.id()
+                && matches!(roster.has_changed(), Ok(false))
+                && common
+                    .channels
+                    .borrow()
+                    .iter()
+                    .any(|channel| channel.group == it.group)
+                && began.elapsed() < Duration::from_millis(LEASE_MS)
+        };
+        if let Some(lost) = extended
+            .iter()
+            .find(|it| must_run(it) && !kept.contains(it))
+        {
+            let what = format!("an extended lease has ended early: {lost:?}");
+            common.checker.borrow_mut().violation(what);
+        }
     }
 
     async fn pull(&self, subscription: &Subscription, pull: Pull) -> Vec<EventBatch> {

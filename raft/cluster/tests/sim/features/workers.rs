@@ -1,7 +1,7 @@
 //! Askers and workers of a streaming agent, in the same channels as the other features.
 //!
-//! A worker vanishes with its node. It also sleeps, asks, fails, and uses leases that it has lost. Once its node's
-//! clients are quiet, it completes every job that it gets.
+//! A worker vanishes with its node. It also saves steps, sleeps, asks, fails, releases jobs, and uses leases that it
+//! has lost. Once its node's clients are quiet, it completes every job that it gets.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use accord_raft::JobAction;
 use accord_raft::Node;
 use accord_raft::Range;
 use accord_raft::Topic;
+use accord_raft::machine::channel::ActFields;
 use accord_raft::machine::channel::ActRejection;
 use accord_raft::machine::channel::Edit;
 use accord_raft::machine::channel::Terms;
@@ -218,6 +219,7 @@ impl<'a> Holder<'a> {
             attempt: detail.attempt,
             span: history.end(span),
             checkpoint: detail.checkpoint.clone(),
+            saved: None,
             has_input: detail.work.input.is_some(),
             is_orphan: detail.work.is_orphan,
             steps: Vec::new(),
@@ -238,6 +240,15 @@ impl<'a> Holder<'a> {
         if detail.work.is_orphan || detail.attempt > detail.attempts_max {
             return self.send(Action::Fail).await;
         }
+        if detail.work.claims > 1
+            && let Ok(saved) = self.node.job_steps(&self.held).await
+        {
+            let history = &mut self.common.features.history.borrow_mut();
+            history.leases[self.lease].saved = Some(saved.into_iter().collect());
+        }
+        if is_active(self.common, self.node) && random().is_multiple_of(8) {
+            return self.send(Action::Release(None)).await;
+        }
         for _ in 0..random() % (APPENDS_MAX + 1) {
             self.append().await?;
             if random().is_multiple_of(3) {
@@ -255,6 +266,10 @@ impl<'a> Holder<'a> {
             6 => {
                 self.send(Action::Retry).await?;
                 self.stall().await?;
+            }
+            7 => {
+                let checkpoint = format!("\"{} released\"", self.name());
+                return self.send(Action::Release(Some(checkpoint))).await;
             }
             _ => {}
         }
@@ -295,8 +310,9 @@ impl<'a> Holder<'a> {
             .steps
             .push(step.clone());
         let (request, mut may_have_written) = (self.request(&step.action), false);
+        let saved = step.action.checkpoint().map(String::as_str);
         for _ in 0..TRIES_MAX {
-            step.outcome = Outcome::of(Box::pin(self.act(request)).await);
+            step.outcome = Outcome::of(Box::pin(self.act(request, saved)).await);
             may_have_written |= step.outcome.may_have_written();
             match step.outcome {
                 Outcome::Acknowledged(()) | Outcome::Rejected(_) => break,
@@ -329,6 +345,9 @@ impl<'a> Holder<'a> {
             Action::Checkpoint(checkpoint) => JobAction::Heartbeat {
                 checkpoint: Some(checkpoint),
                 revision: self.appends,
+            },
+            Action::Release(checkpoint) => JobAction::Release {
+                checkpoint: checkpoint.as_deref(),
             },
             Action::Sleep => JobAction::Wait {
                 checkpoint: None,
@@ -364,13 +383,17 @@ impl<'a> Holder<'a> {
 
     /// Does what a node does for a request with a lease. Half of the requests have passed the node's check of the
     /// lease long ago, so only the channel's state machine can refuse them.
-    async fn act(&self, action: JobAction<'_>) -> Result<(), ActError> {
+    async fn act(&self, action: JobAction<'_>, saved: Option<&str>) -> Result<(), ActError> {
         let HeldJob { channel, lease, .. } = &self.held;
         let held = match random() % 2 {
             0 => self.node.held_job(channel, self.job(), *lease).await?,
             _ => self.held.clone(),
         };
-        self.node.act(&held, action).await.map(drop)
+        let fields = ActFields {
+            steps: saved.zip(saved).into_iter().collect(),
+            ..ActFields::default()
+        };
+        self.node.act_with(&held, action, fields).await.map(drop)
     }
 
     /// Reads the answer now, because retention may remove it before the end of the run.

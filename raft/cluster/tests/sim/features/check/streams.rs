@@ -1,5 +1,8 @@
 //! Checks that a stream consists of its accepted appends, each once, and never continues a rejected text.
 
+use std::collections::BTreeMap;
+
+use accord_raft::machine::Message;
 use accord_raft::machine::channel::ChangeRejection;
 
 use crate::features::history::AppendRequest;
@@ -8,6 +11,7 @@ use crate::features::history::Outcome;
 use crate::features::history::Span;
 use crate::features::history::Stream;
 use crate::features::streams::SEPARATOR;
+use crate::features::streams::part_of;
 
 const REUSED: Outcome<(), ChangeRejection> = Outcome::Rejected(ChangeRejection::IndexReused);
 
@@ -28,17 +32,37 @@ fn check_stream(history: &History, stream: &Stream) -> Result<(), String> {
             "an append behind a reused index was accepted: {append:?}"
         ));
     }
-    for (span, text) in &stream.reads {
-        check_text(stream, *span, text).map_err(|what| format!("the writer's read {what}"))?;
+    for (span, message) in &stream.reads {
+        check_message(stream, *span, message)
+            .map_err(|what| format!("the writer's read {what}"))?;
     }
     for contents in history.contents() {
         let message = contents.channels[stream.channel].messages.get(&stream.seq);
         if let Some(message) = message.filter(|message| !message.is_deleted()) {
-            check_text(stream, contents.span, &message.body)
+            check_message(stream, contents.span, message)
                 .map_err(|what| format!("{} {what}", contents.source))?;
         }
     }
     Ok(())
+}
+
+fn check_message(stream: &Stream, read: Span, message: &Message) -> Result<(), String> {
+    check_text(stream, read, &message.body)?;
+    let (mut expected, mut offset) = (BTreeMap::new(), 0);
+    for (index, piece) in message.body.split_inclusive(SEPARATOR).enumerate() {
+        offset += piece.len() as u64;
+        if let Some((id, json)) = part_of(index, piece) {
+            expected.entry(id).or_insert((offset, String::new())).1 = json;
+        }
+    }
+    let found = message
+        .parts()
+        .iter()
+        .map(|it| (it.text_offset, it.json.to_string()));
+    match found.eq(expected.into_values()) {
+        true => Ok(()),
+        false => Err(format!("has other parts than its appends: {message:?}")),
+    }
 }
 
 fn check_text(stream: &Stream, read: Span, text: &str) -> Result<(), String> {

@@ -1,5 +1,5 @@
 //! Checks that a job has one answer, with the text of one attempt, that only its current lease can act, and that no
-//! acknowledged append, checkpoint or completion is lost.
+//! acknowledged append, checkpoint, saved step or completion is lost.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,8 @@ struct Work<'h> {
     cancellations: Vec<Span>,
 }
 
+/// An attempt, and the number of releases that may have emptied the answer before it.
+type Run = (u32, usize);
 type Jobs<'h> = BTreeMap<Uuid, Work<'h>>;
 
 pub(super) fn check(history: &History) -> Result<(), String> {
@@ -116,7 +118,7 @@ impl Work<'_> {
         let mut endings = self.steps().filter_map(|(lease, step)| match &step.action {
             _ if !step.outcome.may_have_written() => None,
             Action::Complete(Some(text)) => Some((step, text.as_str())),
-            Action::Complete(None) => Some((step, texts.get(&lease.attempt)?.0.as_str())),
+            Action::Complete(None) => Some((step, texts.get(&self.run_of(lease))?.0.as_str())),
             Action::Fail => Some((step, NOTICE)),
             _ => None,
         });
@@ -152,15 +154,22 @@ impl Work<'_> {
         }
     }
 
-    /// Returns each attempt's appends that may have applied, and the length of those acknowledged before `read`.
-    fn texts(&self, read: Span) -> BTreeMap<u32, (String, usize)> {
-        let mut texts = BTreeMap::<u32, (String, usize)>::new();
+    fn run_of(&self, lease: &Lease) -> Run {
+        let releases = self.steps().filter(|(holder, step)| {
+            holder.number < lease.number && matches!(step.action, Action::Release(Some(_)))
+        });
+        (lease.attempt, releases.count())
+    }
+
+    /// Returns each run's appends that may have applied, and the length of those acknowledged before `read`.
+    fn texts(&self, read: Span) -> BTreeMap<Run, (String, usize)> {
+        let mut texts = BTreeMap::<Run, (String, usize)>::new();
         for lease in &self.leases {
             for step in lease.steps.iter().take_while(|it| !it.action.ends_lease()) {
                 if let Action::Append(piece) = &step.action
                     && step.outcome.may_have_written()
                 {
-                    let (text, acknowledged_bytes) = texts.entry(lease.attempt).or_default();
+                    let (text, acknowledged_bytes) = texts.entry(self.run_of(lease)).or_default();
                     text.push_str(piece);
                     if is_acknowledged_before(step, read) {
                         *acknowledged_bytes = text.len();
@@ -169,6 +178,38 @@ impl Work<'_> {
             }
         }
         texts
+    }
+
+    /// Checks the attempt and the saved steps with which a lease began.
+    fn check_claim(&self, lease: &Lease) -> Result<(), &'static str> {
+        let lacks = |name: &String| {
+            lease
+                .saved
+                .as_ref()
+                .is_some_and(|it| !it.contains_key(name))
+        };
+        if lease.checkpoint.as_ref().is_some_and(lacks) {
+            return Err("lacks a saved step, but has its checkpoint");
+        }
+        for (holder, step) in self.steps().filter(|(_, it)| it.outcome.is_acknowledged()) {
+            if holder.number < lease.number && step.action.checkpoint().is_some_and(lacks) {
+                return Err("lacks a saved step");
+            }
+            if matches!(step.action, Action::Release(_))
+                && holder.number + 1 == lease.number
+                && holder.attempt != lease.attempt
+            {
+                return Err("has another attempt after a release");
+            }
+        }
+        let was_sent = |(name, value): (&String, &String)| {
+            let mut sent = self.steps().filter(|(_, it)| it.outcome.may_have_written());
+            name == value && sent.any(|(_, it)| it.action.checkpoint() == Some(name))
+        };
+        match lease.saved.iter().flatten().all(was_sent) {
+            true => Ok(()),
+            false => Err("has a step that no action saved"),
+        }
     }
 
     fn check_leases(&self) -> Result<(), String> {
@@ -180,6 +221,9 @@ impl Work<'_> {
             }
             if has_asked && !lease.has_input && !lease.is_orphan {
                 return violation("lacks the answer to its question");
+            }
+            if !lease.is_orphan {
+                self.check_claim(lease).or_else(violation)?;
             }
             let later = self.leases[place + 1..].iter().map(|it| it.span);
             let mut ends: Vec<Span> = later.chain(self.cancellations.iter().copied()).collect();
@@ -194,7 +238,9 @@ impl Work<'_> {
                 }
                 ends.extend((is_acknowledged && step.action.ends_lease()).then_some(step.span));
                 match &step.action {
-                    Action::Checkpoint(checkpoint) if step.outcome.may_have_written() => {
+                    Action::Checkpoint(checkpoint) | Action::Release(Some(checkpoint))
+                        if step.outcome.may_have_written() =>
+                    {
                         checkpoints.retain(|_| !is_acknowledged);
                         checkpoints.push(Some(checkpoint));
                     }
