@@ -12,6 +12,7 @@ type SubscriptionEvent = ({
     username?: string;
     agent?: string;
     message?: string;
+    parts?: Message["parts"];
 }) | {
     type: "state";
     pos: string;
