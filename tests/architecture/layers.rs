@@ -32,7 +32,7 @@ const GROUPS: Layers = &[
     &["api", "budget", "fair", "planted", "planted_membership"],
 ];
 
-const COMMON: Layers = &[&["command", "net"], &["backup", "config", "data"]];
+const COMMON: Layers = &[&["command", "net", "part"], &["backup", "config", "data"]];
 
 const NODE: Layers = &[
     &["main", "fuzzing"],
