@@ -479,6 +479,11 @@ impl Shared {
             Ok(held) => held,
             Err(ran) => return ran,
         };
+        if let Some(held) = &held
+            && Box::pin(stop::release_if_outdated(node, job_task, held)).await
+        {
+            return RunResult::Abandoned;
+        }
         let log = AttemptLog::begin(channel, job_task);
         let mut stream = DeltaStream::new(node, channel, job_task);
         let counting = host.map(|agent| AttemptMetrics::begin(agent, log.began));

@@ -10,7 +10,7 @@ use accord_raft::{Channel, Consistency, HeldJob, JobAction, JobState, Node};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::{Executor, JobTask, Shared};
+use super::{Executor, JobTask, Shared, WriteKind, retry_write};
 
 /// How long releases may delay the transfer of leadership. Each takes one commit.
 const RELEASE_WAIT_MAX: Duration = Duration::from_millis(1_000);
@@ -56,4 +56,13 @@ impl Shared {
         let release = JobAction::Release { checkpoint: None };
         node.act(held, release).await.map(drop).ok()
     }
+}
+
+/// Undoes a claim, and returns true, if a new leader has judged the job before it applied the old leader's release.
+/// That verdict counts the released attempt, and would fail the job.
+pub(super) async fn release_if_outdated(node: &Node, job_task: &JobTask, held: &HeldJob) -> bool {
+    let release = || node.act(held, JobAction::Release { checkpoint: None });
+    held.detail.work.fields.releases > 0
+        && held.detail.attempt < job_task.attempt
+        && retry_write(WriteKind::AttemptResult, release).await.is_ok()
 }
