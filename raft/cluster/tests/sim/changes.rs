@@ -466,6 +466,7 @@ async fn stream(common: &Common, node: &Node, channel: &Arc<Channel>) {
                     author: BOT,
                     index,
                     text,
+                    fields: channel::AppendFields::default(),
                     is_end,
                 },
             )
@@ -509,6 +510,7 @@ async fn repeat_with_other_text(
         author: BOT,
         index,
         text: "other",
+        fields: channel::AppendFields::default(),
         is_end: false,
     });
     if node.change(channel, &append).await.is_ok() {
