@@ -116,7 +116,7 @@ struct NodeState {
     disk_version: Option<u64>,
     /// What its sockets know, by group.
     delivered: BTreeMap<u64, Known>,
-    /// Its disk was full once, or replicas move. Its own replicas may then repeat what other nodes have fed it.
+    /// Its disk was full once, or replicas move or halt. It may then repeat what other nodes have fed it.
     may_repeat: bool,
 }
 

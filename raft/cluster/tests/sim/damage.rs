@@ -138,6 +138,31 @@ fn two_nodes_whose_halted_replicas_need_each_other_are_both_repaired() -> Result
     finish(&mut world)
 }
 
+#[test]
+fn a_repair_of_a_halted_replica_waits_for_peers_that_fetch_another_channel() -> Result<(), String> {
+    let (mut world, groups) = three_nodes(3)?;
+    let fetched = GroupId(groups[0]);
+    world.until("node 3 has the longest log", WAIT_MS_MAX, |world| {
+        let last = |node| world.disks[&node].held(fetched).unwrap().last();
+        last(3) >= last(1).max(last(2))
+    })?;
+    for node in [1, 2] {
+        world.crash(node, Loss::Nothing);
+    }
+    damage(&world, 3, groups[1], true);
+    world.pass(NOTICED_MS)?;
+    for node in [1, 2] {
+        set_aside(&world, node, groups[0], false);
+        world.restart(node);
+    }
+    world.until("node 3 restarts", WAIT_MS_MAX, |world| {
+        world.common.repairs.borrow().restarts > 0
+    })?;
+    assert!(!world.disks.values().any(|it| it.is_set_aside(fetched)));
+    verify(&mut world, WAIT_MS_MAX)?;
+    finish(&mut world)
+}
+
 /// Returns a cluster that serves, and its channels' groups.
 fn three_nodes(replication: usize) -> Result<(World, Vec<u64>), String> {
     let mut world = World::new(Shape {
@@ -151,6 +176,9 @@ fn three_nodes(replication: usize) -> Result<(World, Vec<u64>), String> {
 
 fn damage(world: &World, node: NodeId, group: u64, halts: bool) {
     world.note(format_args!("running damage {node} {group} {halts}"));
+    if halts {
+        world.common.checker.borrow_mut().may_repeat(node);
+    }
     world.common.nodes.borrow()[&node].damage(group, halts);
 }
 
@@ -208,11 +236,16 @@ pub fn strike(world: &World, node: NodeId) {
         return;
     }
     let loses_vote = lost.is_empty() && random().is_multiple_of(3);
+    set_aside(world, node, group, loses_vote);
+}
+
+/// Makes a node that is down set a replica aside when it starts.
+fn set_aside(world: &World, node: NodeId, group: u64, loses_vote: bool) {
     world.note(format_args!("damage {node} {group} {loses_vote}"));
     // The length of the log is unreadable afterwards.
     let mut checker = world.common.checker.borrow_mut();
     checker.damaged(node, group, &world.disks);
-    world.disks[&node].damage(id, loses_vote);
+    world.disks[&node].damage(GroupId(group), loses_vote);
 }
 
 /// Restarts the nodes that ask for it, as their process would.

@@ -19,6 +19,8 @@ pub struct Redundancy {
     pub without_majority: u64,
     /// Those of them that can serve now.
     pub(crate) serving: u64,
+    /// Those of them whose replica on the node has halted, and so needs a restart.
+    pub(crate) halted: u64,
     /// The groups of one or two voters.
     pub small: u64,
     /// The groups of any size that could not be restored without the node's disk.
@@ -68,6 +70,10 @@ impl Redundancy {
                 )
             };
             self.without_majority += 1;
+            self.halted += u64::from(matches!(
+                replicas[&node],
+                Some(Gap::Halted | Gap::HaltedAhead)
+            ));
             self.serving += u64::from(replicas.values().filter(can_serve).count() >= majority);
             (self.obstacles).extend(others().filter_map(|(voter, gap)| Some((*voter, (*gap)?))));
         }
@@ -142,7 +148,7 @@ mod tests {
         let found = without_first(&[DOWN, DOWN, Some(Gap::Behind)]);
         assert_eq!(found.reason(), "node 2 is down, and node 3 is catching up");
         let bytes = accord_transport::codec::encode(&found);
-        assert_eq!(bytes, [1, 0, 0, 1, 2, 2, 0, 3, 8]);
+        assert_eq!(bytes, [1, 0, 0, 0, 1, 2, 2, 0, 3, 8]);
     }
 
     #[test]

@@ -172,9 +172,8 @@ impl Pauses {
         has_link_changed || self.is_peer_restarting()
     }
 
-    /// Whether a restart could interrupt a fetch that gives a group its majority back. A node with halted replicas
-    /// does not wait, because the fetch may need their votes.
-    fn awaits_fetch(&mut self, damage: &DamageReport) -> bool {
+    /// Whether a restart could interrupt a fetch that gives a group its majority back.
+    fn awaits_fetch(&mut self) -> bool {
         let mut peers = self.scrub.ctx.peers().into_iter().map(|peer| peer.node());
         let fetching = peers.find(|node| {
             let report = self.scrub.report_of(*node);
@@ -182,12 +181,13 @@ impl Pauses {
         });
         let same = self.awaited.filter(|it| Some(it.0) == fetching);
         self.awaited = same.or(fetching.map(|node| (node, Instant::now())));
-        damage.halted.is_empty() && (self.awaited).is_some_and(|it| it.1.elapsed() < FETCH_WAIT_MAX)
+        self.awaited
+            .is_some_and(|it| it.1.elapsed() < FETCH_WAIT_MAX)
     }
 
     /// Whether a restart leaves every serving group a majority of complete replicas.
     async fn is_safe(&mut self, damage: &DamageReport) -> Result<bool, ReadError> {
-        let awaits_fetch = self.awaits_fetch(damage);
+        let awaits_fetch = self.awaits_fetch();
         let (scrub, ctx) = (&self.scrub, &self.scrub.ctx);
         #[cfg(feature = "sim")]
         if is_planted(Bug::UnsafeRestart) {
@@ -203,7 +203,8 @@ impl Pauses {
         excused.retain(|node| since.elapsed() > STANDOFF_MAX && scrub.is_standoff(*node, damage));
         let checked = (scrub.safety).without(ctx.node(), &excused, |it| it.serving > 0);
         let reason = match checked.await {
-            Ok(found) if awaits_fetch && found.without_majority > 0 => found.reason(),
+            // The fetch of a group that has halted here may need this restart.
+            Ok(found) if awaits_fetch && found.without_majority > found.halted => found.reason(),
             Ok(found) if found.serving == 0 => return Ok(true),
             Ok(found) => found.reason(),
             // Any peer may share a channel that the directory hides.
