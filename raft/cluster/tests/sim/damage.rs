@@ -88,12 +88,7 @@ fn repair_beside_a_rejoin(bug: Option<Bug>) -> Result<(), String> {
             && world.common.nodes.borrow().contains_key(&3)
     })?;
     // A slow disk prolongs the rejoin, while all links stay up.
-    world.disks[&3].set_fsync(Fsync {
-        usual_ms_min: PATIENT_MS / 2,
-        usual_ms_max: PATIENT_MS / 2,
-        long_one_in: 0,
-        ..Fsync::default()
-    });
+    slow_down(&world, 3, PATIENT_MS / 2);
     damage(&world, 1, groups[0], false);
     world.pass(PATIENT_MS)?;
     assert_eq!(world.common.repairs.borrow().restarts, 0);
@@ -163,6 +158,32 @@ fn a_repair_of_a_halted_replica_waits_for_peers_that_fetch_another_channel() -> 
     finish(&mut world)
 }
 
+#[test]
+fn a_peer_that_missed_the_end_of_a_repair_counts_the_node_after_a_restart() -> Result<(), String> {
+    let (mut world, groups) = three_nodes(3)?;
+    world.crash(1, Loss::Nothing);
+    set_aside(&world, 1, 0, false);
+    world.restart(1);
+    world.until("node 1 starts", WAIT_MS_MAX, |world| {
+        world.common.nodes.borrow().contains_key(&1)
+    })?;
+    // Node 2 learns of the repair, which a slow disk prolongs.
+    slow_down(&world, 1, 2_000);
+    world.pass(1_000)?;
+    world.disks[&1].set_fsync(Fsync::default());
+    world.cut_off(2);
+    let has_directory = |world: &World| !world.disks[&1].is_set_aside(GroupId(0));
+    assert!(!has_directory(&world));
+    world.until("node 1 has the directory", WAIT_MS_MAX, has_directory)?;
+    world.pass(NOTICED_MS)?;
+    world.crash(1, Loss::Nothing);
+    world.restart(1);
+    world.join(2);
+    damage(&world, 2, groups[0], false);
+    verify(&mut world, WAIT_MS_MAX)?;
+    finish(&mut world)
+}
+
 /// Returns a cluster that serves, and its channels' groups.
 fn three_nodes(replication: usize) -> Result<(World, Vec<u64>), String> {
     let mut world = World::new(Shape {
@@ -180,6 +201,15 @@ fn damage(world: &World, node: NodeId, group: u64, halts: bool) {
         world.common.checker.borrow_mut().may_repeat(node);
     }
     world.common.nodes.borrow()[&node].damage(group, halts);
+}
+
+fn slow_down(world: &World, node: NodeId, fsync_ms: u64) {
+    world.disks[&node].set_fsync(Fsync {
+        usual_ms_min: fsync_ms,
+        usual_ms_max: fsync_ms,
+        long_one_in: 0,
+        ..Fsync::default()
+    });
 }
 
 fn is_intact(world: &World, node: NodeId, group: u64) -> bool {

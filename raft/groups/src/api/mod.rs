@@ -435,8 +435,8 @@ pub fn storage_error(error: impl std::fmt::Display) -> ReadError {
 pub trait Delivery: Send + Sync + 'static {
     /// Adds a batch that directly follows the channel's previous one, starting after [`Attachment::head`].
     /// Batches may also arrive for channels without an attachment. While this node's disk is full or its
-    /// replica moves, batches come from other nodes, and some may be repeated. Readers can see the batch at once, but no
-    /// socket is woken before [`Delivery::announce`].
+    /// replica moves or has halted, batches come from other nodes, and some may be repeated. Readers can see the batch
+    /// at once, but no socket is woken before [`Delivery::announce`].
     fn committed(&self, channel: GroupId, batch: &Arc<Committed>);
 
     /// Wakes the subscribers of committed batches. It is called after the acknowledgements are sent, which

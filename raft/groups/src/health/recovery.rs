@@ -40,8 +40,6 @@ pub struct Recovery {
     complete: AtomicBool,
     /// Whether peers should treat this node as down in all channels.
     is_excluded: AtomicBool,
-    /// Whether a peer may believe that.
-    was_excluded: bool,
     /// The number of groups known to be queued or recovering.
     groups_left: AtomicU64,
     /// Whether a channel cannot recover, because a majority of its replicas is lost.
@@ -68,7 +66,6 @@ impl Recovery {
             unaffected_from: AtomicU64::new(number(SPARED_FACT)?.unwrap_or(NONE_SPARED)),
             complete: AtomicBool::new(complete),
             is_excluded: AtomicBool::new(!complete || has_set_aside_much(store)),
-            was_excluded: incarnation > 0 || has_set_aside_much(store),
             has_lost_majority: AtomicBool::new(false),
             groups_left: AtomicU64::new(u64::from(!complete)),
             next_log_at: Mutex::new(None),
@@ -136,11 +133,6 @@ impl Recovery {
 
     pub fn has_set_aside_much(&self) -> bool {
         has_set_aside_much(&self.store)
-    }
-
-    /// Whether the peers need to be told if this node is excluded.
-    pub fn was_excluded(&self) -> bool {
-        self.was_excluded
     }
 
     /// Returns the number of groups known to need recovery.

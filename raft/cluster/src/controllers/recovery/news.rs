@@ -30,11 +30,8 @@ impl Request for ReportRecovery {
 }
 
 /// Spawns a task that sends this node's recovery status to a peer, retrying until the peer responds or
-/// disconnects.
+/// disconnects. A complete node sends it too, because the peer may remember a status from before its restart.
 pub(crate) fn report(recovery: &Arc<Recovery>, witness: &Arc<Witness>, node: NodeId) {
-    if !recovery.was_excluded() {
-        return;
-    }
     let (recovery, witness) = (Arc::clone(recovery), Arc::clone(witness));
     let reporting = async move {
         let ctx = &witness.ctx;
