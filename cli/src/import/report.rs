@@ -22,6 +22,7 @@ pub enum Remark {
     UnknownOrder,
     UnknownParent,
     UnknownRoot,
+    Supersedes,
     RepeatedId,
     SlackId,
     SlackNamesake,
@@ -107,6 +108,9 @@ impl Remark {
             }
             Remark::UnknownRoot => {
                 "the message leaves its thread, because the root is skipped or not in the file"
+            }
+            Remark::Supersedes => {
+                "the message supersedes nothing, because the earlier turns are gone or the destination does not allow it"
             }
             Remark::RepeatedId => "an earlier message has the same id; both are imported",
             Remark::SlackId => "a Slack user keeps their id, because the file has no name for them",
