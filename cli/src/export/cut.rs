@@ -159,14 +159,24 @@ fn ends_with_deletion(changes: &[String]) -> bool {
 fn changed(json: &str, updated: Option<Pos>, changes: &[String]) -> Result<Object, Error> {
     let mut message: Object = serde_json::from_str(json)?;
     message.remove("type");
+    let mut parts = Parts::of(&message)?;
     for json in changes {
         let frame: Frame<'_> = serde_json::from_str(json)?;
         if frame.kind == "reply" {
             count_reply(&mut message, &frame)?;
         } else if frame.position() > updated {
-            apply(&mut message, frame.kind, &serde_json::from_str(json)?)?;
+            apply(
+                &mut message,
+                &mut parts,
+                frame.kind,
+                &serde_json::from_str(json)?,
+            )?;
             set(&mut message, "updated", &frame.pos)?;
         }
+    }
+    message.remove("parts");
+    if !parts.list.is_empty() {
+        set(&mut message, "parts", &parts.list)?;
     }
     Ok(message)
 }
@@ -184,16 +194,24 @@ fn count_reply(root: &mut Object, reply: &Frame<'_>) -> Result<(), Error> {
     set(root, "replies", &replies)
 }
 
-fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error> {
+fn apply(
+    message: &mut Object,
+    parts: &mut Parts,
+    kind: &str,
+    change: &Object,
+) -> Result<(), Error> {
     // These fields are copied from the change, or removed if it lacks them.
     let replaced: &[&str] = match kind {
-        "edited" => &["message", "data", "parts", "edited_at"],
+        "edited" => {
+            *parts = Parts::of(change)?;
+            &["message", "data", "edited_at"]
+        }
         "deleted" => {
+            *parts = Parts::default();
             set(message, "message", &"")?;
             set(message, "deleted", &true)?;
             &[
                 "data",
-                "parts",
                 "mentions",
                 "reactions",
                 "edited_at",
@@ -207,7 +225,7 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
             let text = get::<String>(message, "message")? + &get::<String>(change, "text")?;
             set(message, "message", &text)?;
             if let Some(part) = get(change, "part")? {
-                put_part(message, part)?;
+                parts.put(part)?;
             }
             match get(change, "end")? {
                 true => &["streaming", "interrupted", "failed", "truncated"],
@@ -240,16 +258,34 @@ fn apply(message: &mut Object, kind: &str, change: &Object) -> Result<(), Error>
     Ok(())
 }
 
-/// Replaces the part with the same id, or adds one.
-fn put_part(message: &mut Object, part: Object) -> Result<(), Error> {
-    let mut parts: Vec<Object> = get(message, "parts")?;
-    let id: String = get(&part, "id")?;
-    let has_id = |known: &Object| get::<String>(known, "id").is_ok_and(|it| it == id);
-    match parts.iter().position(has_id) {
-        Some(at) => parts[at] = part,
-        None => parts.push(part),
+/// The parts of a message while it changes.
+#[derive(Default)]
+struct Parts {
+    list: Vec<Object>,
+    ranks: BTreeMap<String, usize>,
+}
+
+impl Parts {
+    fn of(message: &Object) -> Result<Parts, Error> {
+        let mut parts = Parts::default();
+        for part in get::<Vec<Object>>(message, "parts")? {
+            parts.put(part)?;
+        }
+        Ok(parts)
     }
-    set(message, "parts", &parts)
+
+    /// Replaces the part with the same id, or adds one.
+    fn put(&mut self, part: Object) -> Result<(), Error> {
+        let rank = *self
+            .ranks
+            .entry(get(&part, "id")?)
+            .or_insert(self.list.len());
+        match self.list.get_mut(rank) {
+            Some(known) => *known = part,
+            None => self.list.push(part),
+        }
+        Ok(())
+    }
 }
 
 fn get<T: DeserializeOwned + Default>(object: &Object, name: &str) -> Result<T, Error> {

@@ -214,6 +214,35 @@ pub async fn check_names(nodes: &Nodes, assignments: &[Assignment]) -> Result<()
     }
 }
 
+/// Fails if the destination lacks the agent of a new direct conversation. A new server has only the configured agents.
+pub async fn check_agents(
+    nodes: &Nodes,
+    server: Option<Uuid>,
+    assignments: &[Assignment],
+) -> Result<(), Error> {
+    let new = assignments
+        .iter()
+        .filter(|it| it.existing.is_none() && it.section.direct);
+    let mut missing: BTreeSet<_> = new.filter_map(|it| it.section.agent.as_deref()).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let path = match server {
+        Some(server) => format!("{}/{server}/agents", List::Servers.path()),
+        None => "/api/agents".to_owned(),
+    };
+    let agents: Vec<serde_json::Value> = nodes.fetch(&Request::get(path)).await?.into_body();
+    missing.retain(|name| agents.iter().all(|it| it["name"] != *name));
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let names = Vec::from_iter(missing).join(", ");
+    Err(Error::Input(format!(
+        "the export has conversations with agents that the destination lacks ({names}); create the server if it is \
+         new, and define them first"
+    )))
+}
+
 /// Converts the error for an unknown name into `None`.
 pub fn optional(found: Result<Uuid, Error>) -> Result<Option<Uuid>, Error> {
     match found {

@@ -132,6 +132,7 @@ async fn import_export(
         private.check_support(nodes).await?;
     }
     destination::check_names(nodes, &assignments).await?;
+    destination::check_agents(nodes, server, &assignments).await?;
     let mut pass = Pass::new(nodes, options, false);
     // A single channel is checked just before it is written.
     if options.dry_run || assignments.len() > 1 || server.is_none() {

@@ -546,6 +546,21 @@ fn an_export_carries_the_state_and_an_import_keeps_newer_values() {
 }
 
 #[test]
+fn a_missing_agent_fails_an_import_before_its_first_write() {
+    run(60, async {
+        let cluster = shared().await;
+        let room = Room::new(cluster).await;
+        let file = stdout(room.run("export", "").await).replace(
+            r#""type":"channel""#,
+            r#""type":"channel","direct":true,"users":["ada"],"agent":"gone""#,
+        );
+        for command in ["import Agentless - --dry-run", "import Agentless -"] {
+            assert_ends(&typed(cluster, command, &file).await, 2, "lacks (gone)");
+        }
+    });
+}
+
+#[test]
 fn parts_keep_their_places_in_a_copy() {
     run(60, async {
         let cluster = shared().await;
