@@ -3,6 +3,7 @@
 //! The start of a frame fits in the read buffer that every socket has. Before reading the rest of a longer
 //! frame, the socket reserves memory for the maximum frame size in one step. Partly read frames therefore
 //! cannot deadlock on memory. Until the reservation succeeds, the remaining bytes stay in the TCP buffers.
+//! Only a frame with a part may be longer still. Its reservation then grows without waiting.
 
 use std::fmt;
 use std::io;
@@ -14,6 +15,7 @@ use std::task::ready;
 
 use accord_raft::Budget;
 use accord_raft::Reservation;
+use accord_raft::machine::channel::MESSAGE_PART_BYTES_MAX;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::io::AsyncRead;
@@ -36,7 +38,7 @@ pub struct BudgetedStream<S> {
 
 enum Memory {
     Awaited(BoxFuture<'static, Reservation>),
-    Held { _hold: Reservation },
+    Held { hold: Reservation, used: usize },
 }
 
 impl<S> BudgetedStream<S> {
@@ -69,13 +71,13 @@ impl<S> BudgetedStream<S> {
         let memory = self.memory.get_or_insert_with(|| {
             let bytes = usize::try_from(self.frame_bytes_max).unwrap_or(usize::MAX);
             Box::new(match self.budget.try_hold(bytes) {
-                Some(hold) => Memory::Held { _hold: hold },
+                Some(hold) => Memory::Held { hold, used: 0 },
                 None => Memory::Awaited(Arc::clone(&self.budget).hold(bytes).boxed()),
             })
         });
         if let Memory::Awaited(hold) = &mut **memory {
             let hold = ready!(hold.poll_unpin(context));
-            **memory = Memory::Held { _hold: hold };
+            **memory = Memory::Held { hold, used: 0 };
         }
         Poll::Ready(())
     }
@@ -96,7 +98,17 @@ impl<S: AsyncRead + Unpin> AsyncRead for BudgetedStream<S> {
         ready!(self.poll_memory(context));
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(context, buffer))?;
-        let bytes_read = u16::try_from(buffer.filled().len() - before).unwrap_or(u16::MAX);
+        let (bytes_read, reserved) = (
+            buffer.filled().len() - before,
+            self.frame_bytes_max as usize,
+        );
+        if let Some(Memory::Held { hold, used }) = self.memory.as_deref_mut() {
+            *used += bytes_read;
+            if *used > reserved {
+                hold.grow_to(reserved + MESSAGE_PART_BYTES_MAX);
+            }
+        }
+        let bytes_read = u16::try_from(bytes_read).unwrap_or(u16::MAX);
         self.partial_frame_bytes = self.partial_frame_bytes.saturating_add(bytes_read);
         Poll::Ready(Ok(()))
     }
@@ -155,6 +167,9 @@ mod tests {
         drop(others);
         budgeted_stream.read_exact(&mut bytes).await.unwrap();
         assert_eq!(budget.taken(), 1_000);
+        client.write_all(&[7; 1_000]).await.unwrap();
+        budgeted_stream.read_exact(&mut [0; 1_000]).await.unwrap();
+        assert_eq!(budget.taken(), 1_000 + MESSAGE_PART_BYTES_MAX);
         budgeted_stream.finish_frame();
         assert_eq!(budget.taken(), 0);
     }

@@ -104,7 +104,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
             .write_buffer_size(WRITE_BUFFER_BYTES)
             .max_frame_size(Some(with_part))
             .max_message_size(Some(with_part));
-        let io = BudgetedStream::new(io, budget, READ_BUFFER_BYTES, with_part);
+        // A reservation then at most doubles for a part.
+        let reserved = frame_bytes_max.max(MESSAGE_PART_BYTES_MAX);
+        let io = BudgetedStream::new(io, budget, READ_BUFFER_BYTES, reserved);
         let stream = WebSocketStream::from_partially_read(io, read, Role::Server, Some(config));
         Wire {
             stream: stream.await,

@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - A task reserves all that it needs at once. It never waits for more while it holds a reservation.
-//! - Only the last admitted reservation may exceed the limit. So a request larger than the whole budget is
-//!   still admitted eventually.
+//! - Only the last admitted reservation may exceed the limit, unless others grow. So a request larger than the whole
+//!   budget is still admitted eventually.
 //! - Waiters are admitted in FIFO order.
 
 use std::sync::Arc;
@@ -131,6 +131,13 @@ impl Budget {
 }
 
 impl Reservation {
+    /// Enlarges the reservation at once, even beyond the limit. Waiting for more could deadlock.
+    pub fn grow_to(&mut self, bytes: usize) {
+        let more = bytes.saturating_sub(self.bytes);
+        self.budget.take(more);
+        self.bytes += more;
+    }
+
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
