@@ -3,6 +3,7 @@
 //! A streamed answer is stored before the questions that interrupt it. It is therefore split at each of them.
 
 use accord_raft::machine::Message;
+use serde::{Deserialize, Serialize};
 
 use super::superseded::Superseded;
 
@@ -14,6 +15,40 @@ pub struct Piece<'a> {
     pub is_last: bool,
     /// The seq of the newest message at the time of writing.
     head: u64,
+}
+
+/// The members of a part that identify a tool call.
+#[derive(Deserialize, Serialize)]
+struct Call {
+    #[serde(rename = "type")]
+    kind: String,
+    id: String,
+    #[serde(rename = "toolCallId")]
+    alias: Option<String>,
+}
+
+impl Call {
+    fn parse(part: &str) -> Option<Call> {
+        let call: Call = serde_json::from_str(part).ok()?;
+        (call.kind == "dynamic-tool" || call.kind.starts_with("tool-")).then_some(call)
+    }
+}
+
+/// Removes all that [`arrange`] does not read from a message's parts.
+pub fn strip_parts(message: &mut Message) {
+    let Some(details) = &mut message.details else {
+        return;
+    };
+    let parts = std::mem::take(&mut details.parts.list);
+    if details.edited_ms.is_some() {
+        let calls = parts.into_iter().filter_map(|mut part| {
+            part.json = serde_json::to_string(&Call::parse(&part.json)?)
+                .ok()?
+                .into();
+            Some(part)
+        });
+        details.parts.list = calls.collect();
+    }
 }
 
 /// Returns the pieces of the messages that are not deleted. `messages` must be in order of seq.
@@ -78,12 +113,24 @@ fn offset_of(question: &Message, answer: &Message) -> Option<usize> {
     };
     let edited_ms = answer.details.as_ref().and_then(|it| it.edited_ms);
     let is_rewritten = edited_ms >= Some(question.timestamp_ms);
-    let offset = if is_rewritten {
-        0
-    } else {
-        origin.answer.offset
-    };
-    (answer.reply_to == Some(origin.job)).then_some(offset)
+    (answer.reply_to == Some(origin.job)).then(|| match is_rewritten {
+        true => offset_of_call(question, answer, origin.answer.parts).unwrap_or(0),
+        false => origin.answer.offset,
+    })
+}
+
+/// Returns the place of the tool call that a question names. If its id repeats, the last one among the first
+/// `earlier` parts counts.
+fn offset_of_call(question: &Message, answer: &Message, earlier: usize) -> Option<usize> {
+    let data: serde_json::Value = serde_json::from_str(question.data()?).ok()?;
+    let named = data["toolCallId"].as_str()?;
+    let parts = answer.parts();
+    let (before, after) = parts.split_at(parts.partition_point(|it| (it.rank as usize) < earlier));
+    let call =
+        before.iter().rev().chain(after).find(|part| {
+            Call::parse(&part.json).is_some_and(|it| it.alias.unwrap_or(it.id) == named)
+        });
+    usize::try_from(call?.text_offset).ok()
 }
 
 /// Returns the seq of the newest message at the last change of the text.
@@ -105,7 +152,7 @@ fn split_at_units(text: &str, units_max: usize) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     use accord_raft::machine::Pos;
-    use accord_raft::machine::channel::{AnswerPlace, Details, QuestionOrigin};
+    use accord_raft::machine::channel::{AnswerPlace, Details, MessagePart, QuestionOrigin};
 
     use super::*;
 
@@ -193,6 +240,24 @@ mod tests {
             "ann go, bot AB to=1 written=4, bot Q, ann y, ann next, bot R",
             "go Q y AB next R",
         );
+    }
+
+    #[test]
+    fn a_restarted_answer_is_split_at_the_approved_call_and_its_output_is_not_kept() {
+        let mut answer = message(2, "bot AB to=1 written=4 edited=4");
+        let part = serde_json::json!({"id": "c", "type": "tool-pay", "output": "x".repeat(9_000)});
+        answer.details.as_mut().unwrap().parts.list = vec![MessagePart {
+            rank: 0,
+            text_offset: 1,
+            json: part.to_string().into(),
+        }];
+        strip_parts(&mut answer);
+        assert!(answer.text_bytes() < 100);
+        let mut question = message(3, "bot Q job=1 offset=9");
+        question.details.as_mut().unwrap().data = Some(r#"{"toolCallId":"c"}"#.into());
+        let messages = [answer, question, message(4, "ann y")];
+        let pieces = arrange(&messages, &Superseded::new(None));
+        assert_eq!(pieces.iter().map(|it| it.text).collect::<String>(), "AQyB");
     }
 
     #[test]

@@ -321,7 +321,9 @@ async fn query(
     let found = context
         .node
         .query(context.channel, query, None, Consistency::Stale);
-    found.await.map_err(unreadable)
+    let mut page = found.await.map_err(unreadable)?;
+    page.messages.iter_mut().for_each(chronology::strip_parts);
+    Ok(page)
 }
 
 fn unreadable(_: ReadError) -> Failure {

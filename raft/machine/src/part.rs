@@ -74,6 +74,11 @@ impl EncodedCommand {
         self.0.first().copied()
     }
 
+    /// Returns false only if the command has no optional field. No text contains their marker.
+    pub(crate) fn may_have_fields(&self) -> bool {
+        self.0.contains(&codec::FIELD_MARKER)
+    }
+
     /// Returns the encoded size.
     #[must_use]
     pub fn bytes_len(&self) -> usize {

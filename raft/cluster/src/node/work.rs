@@ -198,6 +198,9 @@ impl Node {
             }
             fields.is_failed = self.feature_level() >= STEPS_LEVEL;
         }
+        fields.replaces_stream = matches!(action, JobAction::Complete { text: Some(_), .. })
+            && detail.work.terms.is_streamed
+            && self.feature_level() >= STEPS_LEVEL;
         let act = |action| Act {
             job: detail.id,
             lease,

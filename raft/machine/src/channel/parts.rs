@@ -116,19 +116,29 @@ impl PartTotals {
         Ok(Parts { list })
     }
 
-    /// Moves each part back to the nearest place that a new text has, and returns the parts.
+    /// Places the parts in a new text, and returns them. A part stays if the text before it is unchanged. Any other
+    /// goes to the end of a text that was only shortened, or else joins the previous part, so that it splits no word.
     pub(super) fn fit_to(
         self,
         rows: &mut Overlay<'_>,
         seq: u64,
-        text: &str,
+        old: &str,
+        new: &str,
     ) -> Result<Parts, MachineError> {
-        let mut widths = text.chars().map(|it| it.len_utf16() as u64).peekable();
+        if self.count == 0 {
+            return Ok(Parts::default());
+        }
+        let common = old
+            .chars()
+            .zip(new.chars())
+            .take_while(|(old, new)| old == new);
+        let common: u64 = common.map(|(it, _)| it.len_utf16() as u64).sum();
+        let is_shortened = old.starts_with(new);
         let (mut list, mut place) = (Vec::new(), 0);
         for (key, row) in self.scan(rows, keys::PART_TAG, seq)? {
             let mut row: PartRow = decode(&row)?;
-            while let Some(width) = widths.next_if(|width| place + *width <= row.part.text_offset) {
-                place += width;
+            if is_shortened || row.part.text_offset <= common {
+                place = row.part.text_offset.min(common);
             }
             if std::mem::replace(&mut row.part.text_offset, place) != place {
                 rows.put(Table::State, key, codec::encode_record(VERSION, &row));

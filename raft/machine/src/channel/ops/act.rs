@@ -60,6 +60,8 @@ optional_fields! {
         [level STEPS_LEVEL, tag 6] part: Option<NewPart<'a>>,
         /// Whether a new append first empties the streamed reply, because the agent has retracted some of it.
         [level STEPS_LEVEL, tag 7] restarts: bool,
+        /// Whether a completion brings its own text for a streamed reply. Only the limit on rewrites reads it.
+        [level STEPS_LEVEL, tag 8] replaces_stream: bool,
         [level STEPS_LEVEL, tag 16] question: Option<AnswerPlace>,
     }
 }
@@ -324,8 +326,11 @@ impl Act<'_> {
 
     fn is_current(&self, row: &JobRow) -> bool {
         let is_leased = row.stage == Stage::Leased;
-        // Once a service works with the lease, a timeout of the leader's request must not end the attempt.
-        let gives_up = matches!(*self.action, Action::Retry { .. } | Action::Fail { .. });
+        // Once a service works with the lease, neither a timeout nor a stop of the leader may end the attempt.
+        let gives_up = matches!(
+            *self.action,
+            Action::Retry { .. } | Action::Fail { .. } | Action::Release { .. }
+        );
         row.is_held_by(&self.lease)
             && !(self.has_expired(row) || is_leased && self.is_runner && gives_up)
     }
@@ -639,7 +644,11 @@ impl Held {
         // No read needs the text in this command.
         state.batch.transaction_bytes += message.body.len();
         let data = message.data.map(Text::from);
-        state.end_answer(seq, &streamed, Body { text, data }, marks)?;
+        // A lease without an era must leave the row that a released program writes.
+        let continues = self.work.fields.era.is_some()
+            && !marks.is_failed
+            && text.starts_with(streamed.as_str());
+        state.end_answer(seq, &streamed, Body { text, data }, marks, continues)?;
         Ok(Ok(seq))
     }
 }

@@ -30,7 +30,8 @@ impl State<'_, '_> {
         let (mut row, stream) = self.answer_row(seq)?;
         if stream.bytes > 0 || row.part_count() > 0 {
             self.remove_parts(seq, &mut row)?;
-            let edited_ms = self.replace_answer(seq, &mut row, Body::default())?;
+            let edited_ms = self.head.clock_ms;
+            self.replace_answer(seq, &mut row, Body::default(), edited_ms)?;
             self.change(seq, row, ChangeKind::Restarted { edited_ms });
         }
         Ok(())
@@ -60,12 +61,16 @@ impl State<'_, '_> {
     }
 
     /// Ends a reply with this content. `streamed` is its current text. A failure notice keeps no parts.
+    ///
+    /// If the content `continues` that text, the edit has the time at which the text began. A later time would tell
+    /// readers that the offsets in the job's questions are void.
     pub(super) fn end_answer(
         &mut self,
         seq: u64,
         streamed: &Text,
         body: Body,
         marks: Marks,
+        continues: bool,
     ) -> Result<(), MachineError> {
         let mut row = self.answer_row(seq)?.0;
         let drops_parts = marks.is_failed && row.part_count() > 0;
@@ -73,8 +78,15 @@ impl State<'_, '_> {
             if drops_parts {
                 self.remove_parts(seq, &mut row)?;
             }
-            let parts = row.part_totals().fit_to(self.rows, seq, &body.text)?;
-            let edited_ms = self.replace_answer(seq, &mut row, body.clone())?;
+            let parts = row
+                .part_totals()
+                .fit_to(self.rows, seq, streamed, &body.text)?;
+            let edited_ms = match row.edited {
+                _ if !continues => self.head.clock_ms,
+                Some((_, restarted_ms)) => restarted_ms,
+                None => self.original(seq)?.message.timestamp_ms,
+            };
+            self.replace_answer(seq, &mut row, body.clone(), edited_ms)?;
             let Body { text, data } = body.clone();
             let edit = ChangeKind::Edited {
                 text,
@@ -102,21 +114,22 @@ impl State<'_, '_> {
         Ok(())
     }
 
-    /// Replaces the content of an open stream, as the next change. Returns the time of that edit.
+    /// Replaces the content of an open stream, as the next change.
     fn replace_answer(
         &mut self,
         seq: u64,
         row: &mut MessageRow,
         body: Body,
-    ) -> Result<u64, MachineError> {
+        edited_ms: u64,
+    ) -> Result<(), MachineError> {
         self.forget_appends(seq, 0)?;
         let stream = row.stream.as_mut().ok_or(NOT_OPEN)?;
         let replaced = std::mem::replace(&mut stream.bytes, body.text.len() as u64);
         // The entry must be reviewed for erasure even if nothing is replaced, because it may hold the new text.
         self.batch.transaction_bytes += 1 + usize::try_from(replaced).unwrap_or(0);
         row.set_body(self.rows, seq, body);
-        row.edited = Some((self.head.pos().next_change(), self.head.clock_ms));
-        Ok(self.head.clock_ms)
+        row.edited = Some((self.head.pos().next_change(), edited_ms));
+        Ok(())
     }
 
     fn answer_row(&self, seq: u64) -> Result<(MessageRow, Stream), MachineError> {

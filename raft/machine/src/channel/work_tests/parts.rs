@@ -74,11 +74,12 @@ fn golden() {
     let fields = ActFields {
         part: part("a=1"),
         restarts: true,
+        replaces_stream: true,
         ..ActFields::default()
     };
     assert_eq!(
         codec::encode(&fields),
-        b"\xff\x0c\x06\x01\x01a\x03a=1\xff\x0c\x07\x01"
+        b"\xff\x0c\x06\x01\x01a\x03a=1\xff\x0c\x07\x01\xff\x0c\x08\x01"
     );
 
     let mut channel = opened();
@@ -158,8 +159,22 @@ fn a_part_keeps_its_place_and_a_repeat_must_match() {
         Err(ActRejection::IndexReused)
     );
     assert_eq!(shown(&channel), ["b=2@1", "a=1@3", "c=1@7"]);
-    channel.act(1, complete(Some("🦀🦀"), None)).unwrap();
-    assert_eq!(shown(&channel), ["b=2@0", "a=1@2", "c=1@4"]);
+}
+
+#[test]
+fn a_new_text_gets_no_part_inside_a_word() {
+    for (text, expected) in [
+        ("🦀 One. Two.", ["a=@2", "b=@7"]),
+        ("🦀 One", ["a=@2", "b=@6"]),
+        ("🦀 Otherwise", ["a=@2", "b=@2"]),
+        ("Something else", ["a=@0", "b=@0"]),
+    ] {
+        let mut channel = opened();
+        add(&mut channel, 0, "🦀", "a=").unwrap();
+        add(&mut channel, 1, " One.", "b=").unwrap();
+        channel.act(1, complete(Some(text), None)).unwrap();
+        assert_eq!(shown(&channel), expected);
+    }
 }
 
 #[test]

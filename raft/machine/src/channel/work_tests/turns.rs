@@ -77,6 +77,96 @@ fn golden() {
     assert_eq!(codec::decode_first(&bytes), Ok((details, bytes.len())));
 }
 
+fn by_runner(action: Action<'_>) -> Act<'_> {
+    Act {
+        job: JOB,
+        lease: [1; 16],
+        fingerprint: [0; 16],
+        now_ms: 1_000,
+        fields: Box::default(),
+        is_runner: true,
+        action: Box::new(action),
+    }
+}
+
+#[test]
+fn posts_and_completions_count_as_rewrites_only_if_they_may_end_a_stream() {
+    for is_rewrite in [false, true] {
+        let post = superseding("ada", is_rewrite.into());
+        let call = AgentCall {
+            agent: "bot",
+            attempts_max: 1,
+            is_external: true,
+            fence: Fence::NONE,
+        };
+        let Extended { base, extras } = post.clone();
+        let base = PostCall { post: base, call };
+        let mut replacement = by_runner(complete(Some("new"), None));
+        replacement.fields.replaces_stream = is_rewrite;
+        for command in [
+            Command::Act(replacement),
+            Command::Act(by_runner(complete((!is_rewrite).then_some("new"), None))),
+            Command::ExtendedCall(Extended { base, extras }),
+            Command::ExtendedPost(post.clone()),
+            Command::Transact(Transact {
+                transaction: Transaction::default(),
+                username: "ada",
+                key: "k",
+                message: Some(Box::new(TransactionMessage { post, call: None })),
+                is_recall: false,
+            }),
+        ] {
+            let found = may_rewrite_stream(&crate::EncodedCommand::new(&command));
+            assert_eq!(found, is_rewrite, "{command:?}");
+        }
+    }
+}
+
+#[test]
+fn the_leader_cannot_release_a_lease_that_a_service_uses() {
+    let mut channel = Channel::new(true);
+    channel.claim(1).unwrap();
+    let release = by_runner(Action::Release { checkpoint: None });
+    assert_eq!(channel.run::<Act<'_>>(Command::Act(release)), LOST);
+    channel.act(1, heartbeat(None)).unwrap();
+}
+
+#[test]
+fn only_a_replaced_text_advances_the_time_of_the_edit() {
+    for (era, restarts, text, expected) in [
+        (Some(1), false, None, 1_000),
+        (Some(1), false, Some("abc"), 1_000),
+        (Some(1), true, None, 1_001),
+        (Some(1), false, Some("other"), 1_002),
+        (None, false, None, 1_002),
+    ] {
+        let mut channel = Channel::new(true);
+        channel.era = era;
+        channel.claim(1).unwrap();
+        channel.append(1, 0, "a").unwrap();
+        channel.now_ms += 1;
+        let fields = ActFields {
+            restarts,
+            ..ActFields::default()
+        };
+        channel
+            .act_on(
+                JOB,
+                1,
+                Action::Append {
+                    index: 1,
+                    text: "b",
+                },
+                fields,
+            )
+            .unwrap();
+        channel.now_ms += 1;
+        channel.act(1, complete(text, Some("{}"))).unwrap();
+        let details = channel.answers().remove(0).details.unwrap();
+        assert_eq!(details.edited_ms, Some(expected));
+    }
+}
+
 #[test]
 fn a_lease_of_a_released_node_stores_no_new_field() {
     let mut channel = asking(None);
