@@ -506,8 +506,7 @@ impl Shared {
                     writer.as_mut(),
                     &mut stream,
                 );
-                let watched = stopping.as_mut().zip(held.as_ref());
-                let releasing = self.release_on_stop(node, channel, job_task.job, watched);
+                let releasing = self.release_on_stop(node, held.as_ref(), &mut stopping);
                 tokio::select! {
                     result = Box::pin(asking) => result,
                     Some(()) = Box::pin(releasing) => Err(Unfinished::Lost(WriteError::Stopping.into())),

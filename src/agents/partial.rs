@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use std::sync::MutexGuard;
 
 use accord_common::part::ValidPart;
-use accord_raft::machine::channel::Usage;
+use accord_raft::machine::channel::{MessagePart, Usage};
 use tokio::sync::Notify;
 
 use fields::prefix;
@@ -52,6 +52,8 @@ struct Output {
     /// `None` if the reply has only text.
     parts: Option<Box<Parts>>,
     restarts_left: u32,
+    /// The text and parts that were stored before a wait, until the output continues them.
+    earlier: Option<(String, Vec<MessagePart>)>,
     /// The suffix to append if the text was truncated.
     mark: Option<&'static str>,
     usage: Option<Usage>,
@@ -94,6 +96,26 @@ impl Partial {
             }),
             ..Partial::new(bytes_max.saturating_sub(MARKS_BYTES))
         }
+    }
+
+    /// Records the reply that was stored before a wait.
+    pub fn set_earlier(&self, text: String, parts: Vec<MessagePart>) {
+        self.output().earlier = Some((text, parts));
+    }
+
+    /// Begins the output with that reply, as if it had been sent. Call this before any other output.
+    pub fn continue_earlier(&self) {
+        let output = &mut *self.output();
+        if let Some((text, stored)) = output.earlier.take() {
+            if let Some(parts) = &mut output.parts {
+                parts.restore(&text, &stored);
+            }
+            (output.taken, output.text) = (text.len(), text);
+        }
+    }
+
+    pub fn sent_bytes(&self) -> usize {
+        self.output().taken
     }
 
     pub fn takes_parts(&self) -> bool {

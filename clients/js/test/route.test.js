@@ -93,9 +93,11 @@ describe("an AI SDK route", () => {
     const reply = await until("the reply", async () =>
       (await world.cluster.messages(world.channel)).find(({ agent, streaming }) => agent && !streaming),
     );
-    assert.equal(reply.message, "One moment 🙂\n\nIt is cold.");
+    const said = "One moment 🙂\n\nIt is cold.";
+    // Nobody can answer the last call's approval request.
+    assert.deepEqual([reply.message, reply.truncated], [`${said} … (cut off)`, true]);
     const stored = reply.parts.flatMap(({ text_offset, ...part }, rank) => {
-      const text = reply.message.slice(text_offset, reply.parts[rank + 1]?.text_offset).trim();
+      const text = said.slice(text_offset, reply.parts[rank + 1]?.text_offset).trim();
       return text ? [part, { type: "text", text, state: "done" }] : [part];
     });
     let expected;

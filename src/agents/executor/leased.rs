@@ -5,11 +5,13 @@ use std::time::Duration;
 use accord_common::part::ValidPart;
 use accord_raft::ActError;
 use accord_raft::AttemptResult;
+use accord_raft::Consistency;
 use accord_raft::ExecuteError;
 use accord_raft::HeldJob;
 use accord_raft::JobAction;
 use accord_raft::JobError;
 use accord_raft::Node;
+use accord_raft::Range;
 use accord_raft::machine::channel::ActFields;
 use accord_raft::machine::channel::ActRejection;
 use accord_raft::machine::channel::JobRejection;
@@ -54,7 +56,7 @@ pub(super) struct Writer<'a> {
     held: &'a HeldJob,
     append_bytes_max: usize,
     appends: u64,
-    /// The number of the answer's bytes that are appended.
+    /// The number of the answer's bytes that were stored when the agent finished.
     bytes: usize,
     /// Whether the agent has retracted some of those bytes.
     is_retracted: bool,
@@ -83,6 +85,7 @@ impl<'a> Writer<'a> {
         partial: &Partial,
         asking: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Unfinished> {
+        Box::pin(self.read_earlier(partial)).await?;
         let done = Notify::new();
         let ask = async {
             let result = asking.await;
@@ -107,6 +110,7 @@ impl<'a> Writer<'a> {
         if result.is_ok() && partial.end_parts() {
             self.flush(partial).await?;
         }
+        self.bytes = partial.sent_bytes();
         self.is_retracted = partial.is_sent_text_retracted();
         result.map_err(Unfinished::Failed)
     }
@@ -117,8 +121,8 @@ impl<'a> Writer<'a> {
             let detail = "the corrected answer is too long";
             return Err(Failure::new(FailureKind::Cut, detail).into());
         }
-        let is_whole =
-            self.is_retracted || self.appends == 0 && answer.text.len() <= self.append_bytes_max;
+        let is_whole = self.is_retracted
+            || self.appends == 0 && self.bytes == 0 && answer.text.len() <= self.append_bytes_max;
         if !is_whole {
             let text = answer.text[self.bytes..].to_owned();
             self.append(Append {
@@ -188,6 +192,29 @@ impl<'a> Writer<'a> {
         self.act(action).await.map_err(job_error)
     }
 
+    /// Gives `partial` the reply that the attempt wrote before a wait.
+    async fn read_earlier(&self, partial: &Partial) -> Result<(), Failure> {
+        let HeldJob {
+            channel, detail, ..
+        } = self.held;
+        let Some(seq) = detail.work.answer.filter(|_| detail.work.waits > 0) else {
+            return Ok(());
+        };
+        let range = Range::Before {
+            seq: seq + 1,
+            limit: 1,
+        };
+        let page = self
+            .node
+            .messages(channel, range, Consistency::Linearizable)
+            .await;
+        let page = page.map_err(|_| Failure::internal("this node could not read the channel"))?;
+        if let Some(reply) = page.messages.iter().find(|it| it.seq == seq) {
+            partial.set_earlier(reply.body.to_string(), reply.parts().to_vec());
+        }
+        Ok(())
+    }
+
     async fn flush(&mut self, partial: &Partial) -> Result<(), Unfinished> {
         for append in partial.take_appends() {
             self.append(append).await?;
@@ -198,9 +225,6 @@ impl<'a> Writer<'a> {
     /// Splits long text into several commands, of which the first has the restart and the last the part.
     async fn append(&mut self, mut append: Append) -> Result<(), Unfinished> {
         let mut rest = append.text.as_str();
-        if append.restarts {
-            self.bytes = 0;
-        }
         while append.restarts || append.part.is_some() || !rest.is_empty() {
             let (index, text) = (self.appends, prefix(rest, self.append_bytes_max));
             rest = &rest[text.len()..];
@@ -212,7 +236,7 @@ impl<'a> Writer<'a> {
             };
             self.act_with(JobAction::Append { index, text }, fields)
                 .await?;
-            (self.appends, self.bytes) = (index + 1, self.bytes + text.len());
+            self.appends += 1;
         }
         Ok(())
     }

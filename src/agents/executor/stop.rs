@@ -2,11 +2,10 @@
 //!
 //! The next leader retries other attempts under a new number, which tells readers of deltas that the text restarts.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use accord_raft::machine::directory::STEPS_LEVEL;
-use accord_raft::{Channel, Consistency, HeldJob, JobAction, JobState, Node};
+use accord_raft::{Consistency, HeldJob, JobAction, JobState, Node};
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -41,16 +40,20 @@ impl Shared {
     pub(super) async fn release_on_stop(
         &self,
         node: &Node,
-        channel: &Arc<Channel>,
-        job: Uuid,
-        watched: Option<(&mut watch::Receiver<bool>, &HeldJob)>,
+        held: Option<&HeldJob>,
+        stopping: &mut Option<watch::Receiver<bool>>,
     ) -> Option<()> {
-        let (stopping, held) = watched?;
-        stopping.wait_for(|it| *it).await.map(drop).ok()?;
-        let stored = node.job(channel, job, Consistency::Stale).await.ok()??;
-        let is_settling = self.state().tasks.get(&job)?.is_settling;
+        let held = held?;
+        stopping.as_mut()?.wait_for(|it| *it).await.map(drop).ok()?;
+        let job = Uuid::from_bytes(held.detail.id);
+        let stored = node.job(&held.channel, job, Consistency::Stale).await;
+        if self.state().tasks.get(&job)?.is_settling {
+            return None;
+        }
+        // The stop waits for a settlement or a release, but not for a request that stays open.
+        let _stopping = stopping.take();
         // A service that has used the lease keeps it.
-        if is_settling || !matches!(stored.state, JobState::Running { .. }) {
+        if !matches!(stored.ok()??.state, JobState::Running { .. }) {
             return None;
         }
         let release = JobAction::Release { checkpoint: None };

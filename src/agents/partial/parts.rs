@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use accord_common::part::{PART_NAME_BYTES_MAX, ValidPart};
-use accord_raft::machine::channel::{MESSAGE_PART_BYTES_MAX, MESSAGE_PARTS_MAX};
+use accord_raft::machine::channel::{MESSAGE_PART_BYTES_MAX, MESSAGE_PARTS_MAX, MessagePart};
 
 use super::fields::{Fields, prefix};
 
@@ -24,7 +24,6 @@ const VERSIONS_BYTES_MAX: usize = 32 << 20;
 const SEGMENT_BYTES: usize = 1 << 10;
 /// The most that a segment grows at once. It fits a part even if JSON needs six bytes for each.
 const SEGMENT_GROWTH_BYTES_MAX: usize = 8 << 10;
-const ID_PREFIX: &str = "part-";
 
 /// The name by which later events refer to a part.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -47,6 +46,7 @@ pub struct Parts {
     step: usize,
     unsent: BTreeSet<usize>,
     sent_count: usize,
+    next_id: usize,
     bytes: usize,
     versions_bytes: usize,
     is_evicted: bool,
@@ -136,11 +136,38 @@ impl Parts {
 
     /// Tells readers, once, that something was left out.
     pub fn mark_incomplete(&mut self) {
-        if self.find(&Key::Marker).is_none() {
+        if self.find(&Key::Marker).is_none() && self.entries.len() < MESSAGE_PARTS_MAX {
             let id = self.new_id(None);
             let json = format!(r#"{{"id":"{id}","type":"data-truncated","data":{{}}}}"#);
             self.push(Some(Key::Marker), ValidPart { id, json });
         }
+    }
+
+    /// Adds the parts of a stored reply as a finished step that needs no sending.
+    pub(super) fn restore(&mut self, text: &str, stored: &[MessagePart]) {
+        let (mut letters, mut units) = (text.chars(), 0);
+        for part in stored {
+            while units < part.text_offset
+                && let Some(letter) = letters.next()
+            {
+                units += letter.len_utf16() as u64;
+                self.place += letter.len_utf8();
+            }
+            let fields = Fields::parse(part.json.as_bytes());
+            let (kind, id) = (fields.text("type"), fields.text("id"));
+            let key = match kind.strip_prefix("data-") {
+                Some("truncated") => Some(Key::Marker),
+                Some(_) => Some(Key::Data {
+                    kind,
+                    id: id.clone(),
+                }),
+                None => fields.get("toolCallId").map(Key::Tool),
+            };
+            let json = part.json.to_string();
+            self.push(key, ValidPart { id, json });
+        }
+        self.unsent.clear();
+        (self.step, self.sent_count) = (stored.len(), stored.len());
     }
 
     pub(super) fn end_all_reasoning(&mut self) {
@@ -230,14 +257,20 @@ impl Parts {
     }
 
     /// Keeps the id of a data part if it can, because a page may use it.
-    fn new_id(&self, key: Option<&Key>) -> String {
-        let is_free =
-            |id: &str| !id.starts_with(ID_PREFIX) && self.entries.iter().all(|it| it.part.id != id);
-        match key {
-            Some(Key::Data { id, .. }) if id.len() <= PART_NAME_BYTES_MAX && is_free(id) => {
-                id.clone()
+    fn new_id(&mut self, key: Option<&Key>) -> String {
+        let is_free = |id: &str| self.entries.iter().all(|it| it.part.id != id);
+        if let Some(Key::Data { id, .. }) = key
+            && id.len() <= PART_NAME_BYTES_MAX
+            && is_free(id)
+        {
+            return id.clone();
+        }
+        loop {
+            let id = format!("part-{}", self.next_id);
+            self.next_id += 1;
+            if is_free(&id) {
+                return id;
             }
-            _ => format!("{ID_PREFIX}{}", self.entries.len()),
         }
     }
 

@@ -31,6 +31,15 @@ struct Block {
 }
 
 impl Paragraphs {
+    /// Begins after `bytes` of earlier text, which no reset retracts.
+    pub fn after(bytes: usize) -> Paragraphs {
+        Paragraphs {
+            has_ended: true,
+            step_start: (bytes, true),
+            ..Paragraphs::default()
+        }
+    }
+
     pub fn start(&mut self, id: &str, partial: &Partial) {
         if self.find(id).is_none() {
             let id = Some(id.to_owned());
@@ -71,7 +80,7 @@ impl Paragraphs {
         self.step_start = (partial.bytes(), self.has_ended);
     }
 
-    /// Retracts the current step, or the whole message if it has no steps.
+    /// Retracts the current step, or the whole stream if it has no steps.
     pub fn reset_step(&mut self, partial: &Partial) {
         partial.retract_to(self.step_start.0);
         *self = Paragraphs {

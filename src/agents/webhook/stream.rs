@@ -40,7 +40,8 @@ pub(super) async fn read(
     response: &mut StreamingResponse,
     partial: &Partial,
 ) -> Result<(), Failure> {
-    let mut reader = Reader::new(format);
+    let mut reader = Reader::new(format, partial);
+    let earlier_bytes = partial.bytes();
     let mut deadline = None;
     loop {
         let next = response.chunk();
@@ -55,7 +56,7 @@ pub(super) async fn read(
         if reader.take(&chunk, partial)? {
             break;
         }
-        if !partial.is_blank() {
+        if partial.bytes() > earlier_bytes && !partial.is_blank() {
             response.mark_started();
         }
         deadline = (reader.stage == Stage::Finished)
@@ -76,6 +77,7 @@ struct Reader {
     paragraphs: Paragraphs,
     /// The number of tool calls that wait for an approval.
     approvals: usize,
+    approvals_before_step: usize,
     stage: Stage,
     reason: FinishReason,
 }
@@ -90,7 +92,10 @@ enum Stage {
 }
 
 impl Reader {
-    fn new(format: Format) -> Reader {
+    fn new(format: Format, partial: &Partial) -> Reader {
+        if format == Format::Events {
+            partial.continue_earlier();
+        }
         Reader {
             format,
             parser: Parser::default(),
@@ -98,8 +103,9 @@ impl Reader {
             parts: PartReader::default(),
             incomplete: Vec::new(),
             bytes: 0,
-            paragraphs: Paragraphs::default(),
+            paragraphs: Paragraphs::after(partial.bytes()),
             approvals: 0,
+            approvals_before_step: 0,
             stage: Stage::Open,
             reason: FinishReason::Stop,
         }
@@ -124,8 +130,12 @@ impl Reader {
     /// Checks that the received text is a complete reply.
     fn finish(&mut self, partial: &Partial) -> Result<(), Failure> {
         self.paragraphs.end_all(partial);
-        // Without its part, nothing would tell readers that the announced tool has not run.
-        if self.approvals > 0 && !partial.takes_parts() {
+        // The job ends with the stream, so the announced tool will never run.
+        if self.approvals > 0 {
+            if self.stage != Stage::Open && partial.has_result_part() {
+                partial.cut_off();
+                return Ok(());
+            }
             self.reason = self.reason.max(FinishReason::Other);
         }
         match self.format {
@@ -205,12 +215,14 @@ impl Reader {
             "start" => self.stage = Stage::Open,
             "start-step" => {
                 self.stage = Stage::Open;
+                self.approvals_before_step = self.approvals;
                 self.paragraphs.start_step(partial);
                 partial.change_parts(Parts::start_step);
             }
             "reset-step" => {
                 self.paragraphs.reset_step(partial);
-                (self.stage, self.reason, self.approvals) = (Stage::Open, FinishReason::Stop, 0);
+                (self.stage, self.reason) = (Stage::Open, FinishReason::Stop);
+                self.approvals = self.approvals_before_step;
             }
             "tool-approval-request" => self.approvals += 1,
             "tool-approval-response" => self.approvals = self.approvals.saturating_sub(1),
@@ -243,7 +255,7 @@ pub fn read_all(
     at_a_time: usize,
     partial: Partial,
 ) -> Result<Stored, Failure> {
-    let (mut reader, mut stored) = (Reader::new(format), Stored::default());
+    let (mut reader, mut stored) = (Reader::new(format, &partial), Stored::default());
     for chunk in bytes.chunks(at_a_time.max(1)) {
         if reader.take(chunk, &partial)? {
             break;
@@ -349,6 +361,26 @@ mod tests {
             let read = read_all(Format::Events, &bytes, 999, Partial::new(1 << 20));
             assert_eq!(read.unwrap().text.trim_start_matches('A'), " … (cut off)");
         }
+    }
+
+    #[test]
+    fn an_open_approval_also_marks_a_reply_with_parts() {
+        let asks = "tool-input-available tool-approval-request";
+        for (rest, expected) in [
+            ("finish:tool-calls", Ok("A … (cut off)")),
+            ("start-step reset-step finish", Ok("A … (cut off)")),
+            ("reset-step B finish", Ok("B")),
+            ("finish-step", Err(FailureKind::Cut)),
+        ] {
+            check_script(&format!("A {asks} {rest}"), expected);
+        }
+        let bytes = events(&[
+            r#"{"type":"tool-input-available"}"#,
+            r#"{"type":"tool-approval-request"}"#,
+            "[DONE]",
+        ]);
+        let read = read_all(Format::Events, &bytes, 7, Partial::with_parts(1_000));
+        assert_eq!(read.unwrap().text, " … (cut off)");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use accord_jepsen::agents::{Endpoint, Script};
 use accord_jepsen::{Api, Consistency, wait_until};
 use serde_json::Value;
 
-use super::{closed, cluster, reply_to, with_replies};
+use super::{closed, cluster, reply_to, single_node, with_replies};
 use crate::support::{SOON, run};
 
 /// Waits until one of these nodes has a job that waits for an agent which is away.
@@ -70,7 +70,7 @@ fn an_answer_comes_when_the_server_is_back_under_any_leader() {
 fn it_is_not_waited_for_without_end_and_not_for_what_is_cancelled() {
     run(120, async {
         let (_socket, ask) = closed("ask", "away_timeout_ms = 3000");
-        let cluster = cluster(&ask).await;
+        let cluster = single_node(&ask).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         let cancelled = api.post(&channel, "ann", "/ask one").await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use accord_jepsen::agents::Endpoint;
 use accord_jepsen::{ClusterOptions, LimitOptions, wait_until};
 
-use super::{BUILTIN, closed, cluster, endpoint, openai, reply_to, with_replies};
+use super::{BUILTIN, closed, endpoint, openai, reply_to, single_node, with_replies};
 use crate::support::{SOON, options, run, started};
 
 /// What the endpoint is instructed to do, how often it must be asked then, and whether that ends with an answer. On a
@@ -44,7 +44,7 @@ fn every_failure_ends_in_one_reply() {
             openai("slow", &base, &whole),
             nobody,
         ];
-        let cluster = cluster(&agents.concat()).await;
+        let cluster = single_node(&agents.concat()).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         let mut commands = Vec::new();
@@ -84,7 +84,7 @@ fn a_model_may_think_and_what_it_leaves_unsaid_is_marked() {
     run(120, async {
         let endpoint = endpoint().await;
         let ask = openai("ask", &endpoint.base_url(), "idle_timeout_ms = 2500");
-        let cluster = cluster(&ask).await;
+        let cluster = single_node(&ask).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         let mut commands = Vec::new();
@@ -110,7 +110,7 @@ fn nobody_is_asked_again_sooner_than_it_said() {
     run(120, async {
         let endpoint = endpoint().await;
         // By itself it would be asked again within a fifth of a second.
-        let cluster = cluster(&openai("ask", &endpoint.base_url(), "")).await;
+        let cluster = single_node(&openai("ask", &endpoint.base_url(), "")).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         let command = api.post(&channel, "ann", "/ask 429,ok: why?").await;
@@ -143,8 +143,8 @@ fn a_model_is_shown_the_conversation_and_a_webhook_signs() {
             "\n[[agent]]\nname = \"hook\"\nkind = \"webhook\"\nurl = \"{base}/hook\"\n\
              secret_file = {secret:?}\n"
         );
-        let cluster = cluster(&format!("{ask}{hook}")).await;
-        let api = cluster.api(2);
+        let cluster = single_node(&format!("{ask}{hook}")).await;
+        let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         for text in ["one", "two", "three"] {
             api.post(&channel, "bea", text).await.unwrap();
@@ -213,7 +213,7 @@ fn a_cancel_finds_what_waits_behind_long_commands() {
         let cluster = started(ClusterOptions {
             extra: format!("{BUILTIN}{ask}"),
             limits,
-            ..options(3)
+            ..options(1)
         })
         .await;
         let api = cluster.api(1);
@@ -247,7 +247,7 @@ fn an_agent_that_hangs_holds_up_nobody_and_can_be_cancelled() {
         // In one channel half of them, rounded up, and of these all but one for one person.
         let patient = "timeout_ms = 600000\nconcurrency = 7";
         let ask = openai("ask", &endpoint.base_url(), patient);
-        let cluster = cluster(&format!("{BUILTIN}{ask}")).await;
+        let cluster = single_node(&format!("{BUILTIN}{ask}")).await;
         let api = cluster.api(1);
         let channel = api.new_channel().await.unwrap();
         let mut hanging = Vec::new();

@@ -63,22 +63,47 @@ fn a_new_leader_restarts_the_reply_and_a_long_answer_is_whole() {
     });
 }
 
+/// Stops a node during a job's only attempt. It tries again, because a stop does not wait for a stalled disk.
+async fn stop_during_request(uses_lease: bool) -> (Stage, Room, Call) {
+    let settings = "reply = 'stream'\nattempts_max = 1\nidle_timeout_ms = 600000";
+    let mut log = String::new();
+    for _ in 0..3 {
+        let stage = Stage::new(1, settings).await;
+        let room = stage.room().await;
+        room.post(&["/hook write"]).await;
+        let call = begin_text(&stage, "wrong").await;
+        until_text(&room, 2, "wrong").await;
+        if uses_lease {
+            let held = Held::of(call.json(), &call.lease);
+            held.act(&room.api, "heartbeat", json!({})).await;
+        }
+        stage.cluster.stop(1, SOON).await.unwrap();
+        log = stage.cluster.log(1);
+        if !log.contains("attempts timed out") {
+            return (stage, room, call);
+        }
+    }
+    panic!("every stop timed out:\n{log}");
+}
+
+#[test]
+fn a_graceful_stop_leaves_a_used_lease_to_its_service() {
+    run(120, async {
+        let (stage, mut room, call) = stop_during_request(true).await;
+        stage.cluster.start_node(1).unwrap();
+        stage.cluster.wait_ready(1).await.unwrap();
+        room.api = stage.cluster.api(1);
+        let held = Held::of(call.json(), &call.lease);
+        held.act(&room.api, "complete", json!({ "message": "right" }))
+            .await;
+        assert_eq!(room.reply().await["message"], "right");
+    });
+}
+
 #[test]
 fn a_graceful_stop_does_not_use_the_last_attempt() {
     run(120, async {
-        let settings = "reply = 'stream'\nattempts_max = 1\nidle_timeout_ms = 600000";
-        let (stage, mut room, first) = loop {
-            let stage = Stage::new(1, settings).await;
-            let room = stage.room().await;
-            room.post(&["/hook write"]).await;
-            let first = begin_text(&stage, "wrong").await;
-            until_text(&room, 2, "wrong").await;
-            stage.cluster.stop(1, SOON).await.unwrap();
-            // A stop does not wait for a stalled disk.
-            if !stage.cluster.log(1).contains("attempts timed out") {
-                break (stage, room, first);
-            }
-        };
+        let (stage, mut room, first) = stop_during_request(false).await;
         stage.cluster.start_node(1).unwrap();
         stage.cluster.wait_ready(1).await.unwrap();
         room.api = stage.cluster.api(1);
@@ -130,6 +155,54 @@ async fn until_parts(room: &Room, text: &str, expected: Value) {
     shown.await.unwrap();
 }
 
+/// Returns events of a UI message stream that have these types.
+fn events(kinds: &str) -> String {
+    let event = |kind: &str| {
+        let event = json!({ "type": kind, "delta": "🦀", "toolCallId": "c", "toolName": "t" });
+        format!("data: {event}\n\n")
+    };
+    kinds.split(' ').map(event).collect()
+}
+
+#[test]
+fn a_stream_after_a_wait_continues_the_reply() {
+    run(120, async {
+        for has_parts in [true, false] {
+            let settings = format!("{STREAM}\nparts = {has_parts}\nidle_timeout_ms = 600000");
+            let stage = Stage::new(1, &settings).await;
+            let room = stage.room().await;
+            room.post(&["/hook write"]).await;
+            let call = stage.call().await;
+            let held = Held::of(call.json(), &call.lease);
+            call.respond(202, "").await;
+            let part = json!({ "id": "part-0", "type": "tool-t", "toolCallId": "c" });
+            held.act(
+                &room.api,
+                "append",
+                json!({ "index": 0, "text": "é🦀", "part": part }),
+            )
+            .await;
+            held.act(&room.api, "wait", json!({ "until": 1 })).await;
+
+            let parts = match has_parts {
+                true => json!([["tool-t", 3], ["reasoning", 3]]),
+                false => json!([["tool-t", 3]]),
+            };
+            let mut call = stage.call().await;
+            call.begin("text/event-stream").await;
+            call.write(&events("reasoning-delta text-delta text-delta"))
+                .await;
+            until_parts(&room, "é🦀\n\n🦀🦀", parts).await;
+            call.write(&events("reset-step tool-output-denied text-delta finish"))
+                .await;
+            drop(call);
+            let reply = room.reply().await;
+            until_parts(&room, "é🦀\n\n🦀", json!([["tool-t", 3]])).await;
+            assert_eq!(reply["parts"][0]["state"] == "output-denied", has_parts);
+        }
+    });
+}
+
 #[test]
 fn parts_are_live_and_a_reset_or_a_retry_removes_them() {
     run(120, async {
@@ -140,11 +213,6 @@ fn parts_are_live_and_a_reset_or_a_retry_removes_them() {
         .await;
         let room = stage.room().await;
         room.post(&["/hook write"]).await;
-        let event = |kind: &str| {
-            let event = json!({ "type": kind, "delta": "🦀", "toolCallId": "c", "toolName": "t" });
-            format!("data: {event}\n\n")
-        };
-        let events = |kinds: &str| kinds.split(' ').map(event).collect::<String>();
         let mut call = stage.call().await;
         call.begin("text/event-stream").await;
         for (kinds, text, parts) in [
