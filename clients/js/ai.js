@@ -4,10 +4,10 @@ import { AccordError } from "./accord.js";
 import { checkAgent } from "./agents/path.js";
 import { Conversation, waitsFor } from "./ai/conversation.js";
 import { Follower } from "./ai/follower.js";
-import { openQuestionsOf, responseId } from "./ai/messages.js";
+import { openQuestionsOf, responseId, responsesOf } from "./ai/messages.js";
 import { Mirror } from "./ai/mirror.js";
-import { Shown } from "./ai/shown.js";
-import { isFinished, isOpen, lastOf } from "./ai/turns.js";
+import { overwrite, Shown } from "./ai/shown.js";
+import { isFinished, isOpen, lastOf, NO_MESSAGE } from "./ai/turns.js";
 import { isEqual } from "./ai/writer.js";
 import { checkArgument } from "./src/error.js";
 import { abortable } from "./src/retry.js";
@@ -15,7 +15,6 @@ import { abortable } from "./src/retry.js";
 /** @import { ChatTransport, UIMessage, UIMessageChunk } from "ai" */
 /** @import { Accord, Data, Message } from "./accord.js" */
 /** @import { FollowerHost, Target } from "./ai/follower.js" */
-/** @import { ChatPart } from "./ai/parts.js" */
 /** @import { Turn } from "./ai/turns.js" */
 
 /** @typedef {import("./ai/messages.js").AccordUIMessage} AccordUIMessage */
@@ -24,10 +23,9 @@ import { abortable } from "./src/retry.js";
  * @typedef {object} TransportOptions
  * @property {string} [agent] Sends each message as a command for it. Leave it out in a direct conversation with one.
  * @property {number} [history] How many of the channel's messages to load, 1,000 at most. Default: 100.
+ *   `loadMessages` adds older ones to complete their turns.
  */
 
-/** In a direct conversation, a message without `reply_to` would answer any open question, even an unseen one. */
-const NO_MESSAGE = "00000000-0000-0000-0000-000000000000";
 const QUESTION_CLOSED = "The reply had no effect, because the question was already answered or has expired.";
 
 export class AccordChatTransport {
@@ -37,6 +35,7 @@ export class AccordChatTransport {
    */
   resumeStreamIsReplay = true;
   #agent;
+  #history;
   #channel;
   #conversation;
   #shown = new Shown();
@@ -46,6 +45,14 @@ export class AccordChatTransport {
   #sends = new Set();
   /** @type {Set<Follower>} */
   #followers = new Set();
+  /** @type {AccordUIMessage[] | undefined} The result of `loadMessages`. The chat uses it until its first change. */
+  #loaded;
+  /** @type {Map<string, {data?: Data, repliedTo?: Turn}>} How each message was last sent, even if that failed. */
+  #attempts = new Map();
+  /** @type {Set<string>} The questions whose approval response was posted, or came too late. */
+  #responded = new Set();
+  /** @type {UIMessage | undefined} The chat's last message, if `sendAutomaticallyWhen` has asked for a send. */
+  #automatic;
 
   /**
    * Joins the channel until `close()`.
@@ -57,6 +64,7 @@ export class AccordChatTransport {
   constructor(accord, server, channel, { agent, history = 100 } = {}) {
     if (agent !== undefined) checkAgent(agent);
     this.#agent = agent;
+    this.#history = history;
     this.#channel = accord.channel(server, channel, { history });
     this.#conversation = new Conversation(accord, this.#channel, agent);
     this.#mirror = new Mirror(this.#conversation, this.#shown, {
@@ -69,14 +77,25 @@ export class AccordChatTransport {
   generateId = () => this.#shown.generateId();
 
   /**
+   * For the option of `useChat`. Unlike the SDK's own tests, it finds an approval response in any message.
+   * @param {{messages: UIMessage[]}} chat
+   */
+  sendAutomaticallyWhen = ({ messages }) => {
+    const isDue = this.#unsentResponses(messages).length > 0;
+    this.#automatic = isDue ? messages.at(-1) : undefined;
+    return isDue;
+  };
+
+  /**
    * Returns the conversation so far, for the `messages` option of `useChat`.
    * @returns {Promise<AccordUIMessage[]>}
    */
   async loadMessages() {
-    await this.#conversation.refresh();
+    await this.#conversation.load(this.#history);
     const entries = this.#shown.entriesOf(this.#conversation.turns());
     for (const entry of entries) this.#shown.add(entry);
-    return entries.map(({ message }) => message);
+    this.#loaded = entries.map(({ message }) => message);
+    return this.#loaded;
   }
 
   /**
@@ -85,6 +104,7 @@ export class AccordChatTransport {
    * @returns {() => void} Ends the subscription.
    */
   subscribe(setMessages) {
+    this.#loaded = undefined;
     return this.#mirror.subscribe(setMessages);
   }
 
@@ -95,10 +115,15 @@ export class AccordChatTransport {
    */
   async sendMessages({ messages, trigger, messageId, body, abortSignal = new AbortController().signal }) {
     const isRegenerated = trigger === "regenerate-message";
-    const continued = messages.find(({ id, role }) => id === messageId && role === "assistant");
-    const posting = continued
-      ? this.#sendApproval(continued, body)
-      : this.#sendText(messages, body, isRegenerated || Boolean(messageId));
+    const named = isRegenerated ? undefined : messages.find(({ id }) => id === messageId);
+    // After a stream, an automatic send names the last message. If that is the user's, it looks like an edit.
+    const isApproval = named && (named.role === "assistant" || named === this.#automatic);
+    this.#loaded = this.#automatic = undefined;
+    const posting = isApproval
+      ? this.#sendApproval(messages, named, body)
+      : isRegenerated || messageId
+        ? this.#resend(messages, body, isRegenerated)
+        : this.#sendText(messages, body);
     const sending = posting
       .then((target) => (abortSignal.aborted ? new ReadableStream() : this.#follow(target, messages)))
       .finally(() => {
@@ -111,12 +136,17 @@ export class AccordChatTransport {
 
   /**
    * Replays the last assistant message from its beginning, unless the chat has all of it.
+   * @param {{abortSignal?: AbortSignal}} [request]
    * @returns {Promise<ReadableStream<UIMessageChunk> | null>}
    */
-  async reconnectToStream() {
-    await this.#channel.whenCaughtUp();
+  async reconnectToStream({ abortSignal } = {}) {
+    await this.#conversation.refresh();
+    if (abortSignal?.aborted) return null;
+    const hasChanged = this.#loaded && this.#mirror.updateInPlace(this.#loaded);
     const turn = lastOf(this.#conversation.turns());
     if (!turn) return null;
+    // The replay makes the chat render the change.
+    if (hasChanged) return this.#follow({ turn });
     const job = isOpen(turn) && (await this.#conversation.readJob(turn.command.id));
     const shown = [...this.#shown.entries.values()].filter(
       (each) => each.turn.command.id === turn.command.id,
@@ -149,26 +179,18 @@ export class AccordChatTransport {
   /**
    * @param {UIMessage[]} messages
    * @param {Data | undefined} data
-   * @param {boolean} isResent Whether the last message was edited, or its answer is regenerated.
    * @returns {Promise<Target>}
    */
-  async #sendText(messages, data, isResent) {
-    const last = /** @type {AccordUIMessage | undefined} */ (messages.at(-1));
-    checkArgument(last?.role === "user", "The last message must be the user's.");
-    const texts = last.parts.map((part) => {
-      checkArgument(part.type === "text", `A message can have only text, and no "${part.type}" part.`);
-      return part.text;
-    });
-    const text = texts.join("\n\n");
-    // A further chunk would put a dropped answer back.
-    for (const follower of isResent ? this.#followers : [])
-      if (!messages.some(({ id }) => id === follower.messageId)) follower.end();
+  async #sendText(messages, data) {
+    const { last, text } = lastTextOf(messages);
+    this.#attempts.set(last.id, { data });
     await this.#conversation.refresh();
-    if (isResent) return this.#sendCommand(last, text, data, this.#firstReplacedSeq(messages));
     const named = last.metadata?.replyTo;
-    const shown = openQuestionsOf(messages.filter(({ role }) => role === "assistant").at(-1)).at(-1)?.id;
+    const open = openQuestionsOf(messages.filter(({ role }) => role === "assistant").at(-1));
+    const shown = open.filter(({ id }) => this.#turnAsking(id)).at(-1)?.id;
     const question = named ?? (shown && !this.#shown.predates(last, shown) ? shown : undefined);
     if (!question) return this.#sendCommand(last, text, data);
+    this.#attempts.set(last.id, { data, repliedTo: this.#turnAsking(question) });
     const { post, hasEnded, ...target } = await this.#reply(question, text, data);
     if (hasEnded && !named) return this.#sendCommand(last, text, data);
     // A reply that is a command starts a job of its own.
@@ -180,23 +202,88 @@ export class AccordChatTransport {
   }
 
   /**
+   * Posts a command in place of the last message and of those that the chat has dropped after it.
+   * @param {UIMessage[]} messages
+   * @param {Data | undefined} data Default: that of the replaced message.
+   * @param {boolean} isRegenerated Otherwise the last message was edited.
+   * @returns {Promise<Target>}
+   */
+  async #resend(messages, data, isRegenerated) {
+    // A further chunk would put a dropped answer back.
+    for (const follower of this.#followers)
+      if (!messages.some(({ id }) => id === follower.messageId)) follower.end();
+    try {
+      const { last, text } = lastTextOf(messages);
+      await this.#conversation.refresh();
+      const origin = this.#originOf(last);
+      if (isRegenerated && origin.repliedTo) return await this.#repeat(messages, origin.repliedTo, data);
+      return await this.#sendCommand(last, text, data ?? origin.data, this.#firstReplacedSeq(messages));
+    } catch (error) {
+      const [first, { isSuperseded }] = [this.#firstReplacedSeq(messages), this.#conversation];
+      this.#shown.restore(messages, ({ seq }) => seq >= first && !isSuperseded(seq));
+      throw error;
+    }
+  }
+
+  /**
+   * Starts a turn again from its command, because a job cannot go back to one of its questions.
+   * @param {UIMessage[]} messages
+   * @param {Turn} turn
+   * @param {Data | undefined} data
+   */
+  async #repeat(messages, { command }, data) {
+    const entry = this.#entries.find(({ seq }) => seq === command.seq);
+    checkArgument(entry?.message.role === "user", "The command of this answer was deleted.");
+    const { message, turn } = entry;
+    const { text } = lastTextOf([message]);
+    const target = await this.#sendCommand(message, text, data ?? turn.command.data, command.seq);
+    const index = messages.findIndex(({ id }) => id === message.id);
+    overwrite(messages, [...messages.slice(0, index), message]);
+    return target;
+  }
+
+  /**
+   * Returns the data of a user's message, and the turn to whose question it replies.
    * @param {UIMessage} message
+   * @returns {{data?: Data, repliedTo?: Turn}}
+   */
+  #originOf({ id }) {
+    const entry = this.#entries.find(({ message }) => message.id === id);
+    if (!entry) return this.#attempts.get(id) ?? {};
+    const { turn, seq } = entry;
+    if (seq === turn.command.seq) return { data: turn.command.data };
+    return { data: turn.questions.find(({ reply }) => reply?.seq === seq)?.reply?.data, repliedTo: turn };
+  }
+
+  /** @param {UIMessage[]} messages */
+  #unsentResponses(messages) {
+    return responsesOf(messages).filter(({ question }) => !this.#responded.has(question.id));
+  }
+
+  /**
+   * @param {UIMessage[]} messages
+   * @param {UIMessage} named The message that the chat expects to continue. The response may be in another.
    * @param {Data | undefined} data
    * @returns {Promise<Target>}
    */
-  async #sendApproval(message, data) {
-    const question = openQuestionsOf(message).at(-1);
-    const approval = /** @type {ChatPart[]} */ (message.parts).find(
-      (part) => part.state === "approval-responded" && part.approval.id === question?.id,
-    )?.approval;
-    checkArgument(
-      question && approval,
-      "The last message must be the user's, or have a new approval response.",
-    );
-    const { approved, reason } = approval;
-    const decision = { ...data, toolCallId: question.data.data.toolCallId, approved, reason };
-    await this.#conversation.refresh();
-    return { ...(await this.#reply(question.id, approved ? "yes" : "no", decision)), messageId: message.id };
+  async #sendApproval(messages, named, data) {
+    const [response] = [...this.#unsentResponses([named, ...messages]), ...responsesOf([named])];
+    checkArgument(response, "The last message must be the user's, or have a new approval response.");
+    const { message, question } = response;
+    const { approved, reason } = response.approval;
+    const isNamed = message === named;
+    // For another message, the body is that of the previous request.
+    const decision = { ...(isNamed && data), toolCallId: question.data.data.toolCallId, approved, reason };
+    const inherited = isNamed ? undefined : /** @type {AccordUIMessage} */ (named).metadata;
+    try {
+      await this.#conversation.refresh();
+      const target = await this.#reply(question.id, approved ? "yes" : "no", decision);
+      this.#responded.add(question.id);
+      return { ...target, messageId: message.id, inherited };
+    } catch (error) {
+      this.#shown.restore(messages, (entry) => entry.message.id === message.id);
+      throw error;
+    }
   }
 
   /**
@@ -234,7 +321,7 @@ export class AccordChatTransport {
    */
   async #reply(id, text, data) {
     const askedIn = (/** @type {Turn} */ turn) => turn.questions.find(({ question }) => question.id === id);
-    const turn = this.#entries.map((entry) => entry.turn).find(askedIn);
+    const turn = this.#turnAsking(id);
     if (!turn) throw new AccordError(QUESTION_CLOSED, 404, "/problems/unknown-message");
     const job = await this.#conversation.readJob(turn.command.id);
     if (!waitsFor(job, id)) return { turn, errorText: QUESTION_CLOSED, hasEnded: !job || isFinished(job) };
@@ -242,6 +329,11 @@ export class AccordChatTransport {
     // Another tab may have replied since the job was read.
     const asked = this.#conversation.turns().map(askedIn).find(Boolean);
     return { turn, post, errorText: asked && asked.reply?.id !== post.id ? QUESTION_CLOSED : undefined };
+  }
+
+  /** @param {string} id A question's. */
+  #turnAsking(id) {
+    return this.#entries.find(({ turn }) => turn.questions.some(({ question }) => question.id === id))?.turn;
   }
 
   /** The loaded messages, and then those that the chat was given, which may be older. */
@@ -267,6 +359,7 @@ export class AccordChatTransport {
    * @returns {ReadableStream<UIMessageChunk>}
    */
   #follow(target, messages = []) {
+    this.#loaded = undefined;
     /** @type {Follower} */
     let follower;
     /** @type {FollowerHost} */
@@ -276,8 +369,10 @@ export class AccordChatTransport {
         // A stream writes only one message. Without `subscribe`, the others can only be changed in place.
         for (const { response } of this.#mirror.isActive ? [] : exchanges) {
           const message = messages.find(({ id }) => id === response.id);
-          if (message && !isEqual(message.parts, response.parts))
-            Reflect.set(message, "parts", response.parts);
+          if (!message || isEqual(message.parts, response.parts)) continue;
+          Reflect.set(message, "parts", response.parts);
+          const entry = this.#shown.entries.get(response.id);
+          if (entry) entry.message = response;
         }
       },
       // The delay lets the chat apply the last chunks first.
@@ -300,4 +395,18 @@ export class AccordChatTransport {
       },
     });
   }
+}
+
+/**
+ * Returns the message to send, and its text.
+ * @param {UIMessage[]} messages
+ */
+function lastTextOf(messages) {
+  const last = /** @type {AccordUIMessage | undefined} */ (messages.at(-1));
+  checkArgument(last?.role === "user", "The last message must be the user's.");
+  const texts = last.parts.map((part) => {
+    checkArgument(part.type === "text", `A message can have only text, and no "${part.type}" part.`);
+    return part.text;
+  });
+  return { last, text: texts.join("\n\n") };
 }

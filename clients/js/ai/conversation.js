@@ -1,5 +1,6 @@
 // A user's turns with an agent: the channel's messages, completed with the details that only their jobs have.
 
+import { loadTurns } from "./history.js";
 import { isFinished, isOpen, lastPostSeq, mayBeFailure, supersededBy, turnsOf } from "./turns.js";
 
 /** @import { Accord, Channel, Message, SendOptions } from "../accord.js" */
@@ -65,6 +66,13 @@ export class Conversation {
         last.isOpen = last.question.seq > seq || waitsFor(job, last.question.id);
     }
     return turns;
+  }
+
+  /** @param {number} count How many of the channel's messages to load at least. */
+  async load(count) {
+    await this.channel.whenCaughtUp();
+    await loadTurns(this.channel, count, { username: this.#accord.state.username, agent: this.#agent });
+    await this.refresh();
   }
 
   /** Reads the jobs of the turns whose messages leave something in doubt. */

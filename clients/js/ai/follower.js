@@ -16,6 +16,7 @@ import { Writer } from "./writer.js";
  * @typedef {object} Target
  * @property {Turn} turn As last seen.
  * @property {string} [messageId] Default: the turn's last assistant message.
+ * @property {object} [inherited] The metadata of another message, with which the chat begins this one.
  * @property {string} [errorText] Ends the stream with this error, once it has written the message as it is now.
  */
 
@@ -36,6 +37,8 @@ export class Follower {
   #output;
   #job;
   #errorText;
+  /** The chat merges metadata, so a member can only be cleared with `null`. */
+  #cleared;
   #writer = new Writer();
   #timer = new Timer();
   #listeners;
@@ -53,12 +56,13 @@ export class Follower {
    * @param {FollowerHost} host
    * @param {ReadableStreamDefaultController<UIMessageChunk>} output
    */
-  constructor(conversation, { turn, messageId, errorText }, host, output) {
+  constructor(conversation, { turn, messageId, errorText, inherited }, host, output) {
     this.#conversation = conversation;
     this.#host = host;
     this.#output = output;
     this.#job = turn.command.id;
     this.#errorText = errorText;
+    this.#cleared = inherited && Object.fromEntries(Object.keys(inherited).map((name) => [name, null]));
     this.turn = turn;
     this.messageId = messageId;
     this.#keep(turn);
@@ -139,7 +143,7 @@ export class Follower {
       !isOpen(turn) || turn.questions.at(-1)?.isOpen || index < exchanges.length - 1 || this.#errorText;
     this.#host.onEarlier(exchanges.slice(0, index));
     if (this.#writer.hasStarted || response.parts.length > 0 || (isOver && !isEmpty)) {
-      for (const chunk of this.#writer.write(response)) this.#output.enqueue(chunk);
+      for (const chunk of this.#writer.write(response, this.#cleared)) this.#output.enqueue(chunk);
       if (isOver) this.#output.enqueue({ type: "finish", messageMetadata: response.metadata });
       this.#host.onWrite(turn, exchanges[index]);
     }

@@ -3,7 +3,7 @@
 // The channel stores an answer as one message. A chat has one assistant message after the command, and another after
 // each typed reply. An approval response continues the same message, as the AI SDK expects.
 
-import { chatPartOf, decisionOf, hasResult, isTool, questionPart, withApproval } from "./parts.js";
+import { chatPartOf, hasResult, isTool, questionPart, typedReplyOf, withApproval } from "./parts.js";
 import { isOpen } from "./turns.js";
 
 /** @import { UIMessage } from "ai" */
@@ -46,7 +46,7 @@ const NO_RESULT = "The answer ended before this call had a result.";
  */
 export function exchangesOf(turn) {
   const { command, answer } = turn;
-  const replies = turn.questions.flatMap((asked) => (asked.reply && !decisionOf(asked) ? asked.reply : []));
+  const replies = turn.questions.flatMap((asked) => typedReplyOf(asked) ?? []);
   return partsOf(turn).map((parts, index) => {
     const post = replies[index - 1] ?? command;
     const hasEnd = index === replies.length && !turn.isCut;
@@ -60,7 +60,7 @@ export function exchangesOf(turn) {
         metadata,
         parts,
       }),
-      isEmpty: parts.length === 0 && !(hasEnd && answer && !answer.deleted),
+      isEmpty: parts.length === 0 && !(hasEnd && answer && !answer.deleted && !post.deleted),
     };
   });
 }
@@ -71,14 +71,29 @@ export function responseId(post) {
 }
 
 /**
- * Returns the questions that a message shows as waiting for a reply.
+ * Returns the questions that a message shows as waiting for a reply. An answer's own part can look like one.
  * @param {UIMessage | undefined} message
  * @returns {ChatPart[]}
  */
 export function openQuestionsOf(message) {
   const parts = /** @type {ChatPart[]} */ (message?.parts ?? []);
   return parts.filter(
-    ({ type, data }) => type === "data-question" && data.reply === undefined && !data.closed,
+    ({ type, data }) => type === "data-question" && data && data.reply === undefined && !data.closed,
+  );
+}
+
+/**
+ * Returns the approval responses whose questions the messages still show as open.
+ * @param {UIMessage[]} messages
+ */
+export function responsesOf(messages) {
+  return messages.flatMap((message) =>
+    openQuestionsOf(message).flatMap((question) => {
+      const call = /** @type {ChatPart[]} */ (message.parts).find(
+        ({ state, approval }) => state === "approval-responded" && approval.id === question.id,
+      );
+      return call ? { message, question, approval: call.approval } : [];
+    }),
   );
 }
 
@@ -95,6 +110,12 @@ function partsOf(turn) {
     turn,
     places.map(({ call }) => call),
   );
+  // For each call that awaits its turn, the last question about an earlier call. It is shown after that one.
+  const queued = stored.map((part, rank) =>
+    isTool(part) && !String(part.state).startsWith("output-") && !places.some(({ call }) => call === rank)
+      ? places.map((place) => place.call >= 0 && place.call < rank && rank < place.rank).lastIndexOf(true)
+      : -1,
+  );
   /** @type {ChatPart[][]} */
   const messages = [[]];
   let [parts] = messages;
@@ -108,7 +129,8 @@ function partsOf(turn) {
     for (; rank < Math.min(endRank, stored.length); rank++) {
       addText(stored[rank].text_offset);
       // A call is shown with its question, which may be in a later message.
-      if (!places.some(({ call }) => call === rank)) add(parts, converted[rank], stored[rank].continues);
+      if (queued[rank] < 0 && !places.some(({ call }) => call === rank))
+        add(parts, converted[rank], stored[rank].continues);
     }
     addText(endOffset);
   };
@@ -117,7 +139,8 @@ function partsOf(turn) {
     advance(place.offset, place.rank);
     if (!places.slice(index + 1).some(({ call }) => call === place.call)) add(parts, converted[place.call]);
     if (!asked.question.deleted) parts.push(questionPart(asked));
-    if (asked.reply && !decisionOf(asked)) {
+    for (const [call, question] of queued.entries()) if (question === index) add(parts, converted[call]);
+    if (typedReplyOf(asked)) {
       parts = [];
       messages.push(parts);
     }
@@ -163,7 +186,7 @@ function convertParts(turn, calls) {
     if (asked) part = withApproval(part, asked, awaitsApproval);
     if (hasResult(part) || part.approval) return part;
     // A job asks one question at a time, but the SDK sends a response only once no other call is undecided.
-    if (awaitsApproval && (!asked?.reply || decisionOf(asked))) return undefined;
+    if (awaitsApproval && !(asked && typedReplyOf(asked))) return undefined;
     const { output, preliminary, ...call } = part;
     return answer?.interrupted ? { ...call, state: "output-error", errorText: NO_RESULT } : part;
   });

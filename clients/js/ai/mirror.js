@@ -5,6 +5,8 @@
 
 import { AccordError } from "../accord.js";
 import { isTransient, Timer } from "../src/retry.js";
+import { openQuestionsOf, responsesOf } from "./messages.js";
+import { overwrite } from "./shown.js";
 import { isEqual } from "./writer.js";
 
 /** @import { Conversation } from "./conversation.js" */
@@ -74,7 +76,7 @@ export class Mirror {
       this.#isReading = true;
       try {
         await this.#conversation.refresh();
-        if (this.isActive && !this.#host.isSending()) this.#publish();
+        if (this.isActive && !this.#host.isSending()) this.#publish(this.#listeners);
       } catch (error) {
         if (!(error instanceof AccordError)) throw error;
         // The chat's next send reports a permanent error.
@@ -85,12 +87,23 @@ export class Mirror {
     }
   }
 
+  /**
+   * Updates the array of a chat that has not subscribed, and returns whether it has changed.
+   * @param {AccordUIMessage[]} messages
+   */
+  updateInPlace(messages) {
+    const old = [...messages];
+    if (!this.isActive) this.#publish([(update) => overwrite(messages, update(old))]);
+    return !isEqual(old, messages);
+  }
+
   close() {
     this.#listeners.clear();
     this.#timer.clear();
   }
 
-  #publish() {
+  /** @param {Iterable<SetMessages>} listeners */
+  #publish(listeners) {
     const { entries } = this.#shown;
     const { loadedSeq, isSuperseded } = this.#conversation;
     const stored = this.#shown.entriesOf(this.#conversation.turns());
@@ -99,6 +112,8 @@ export class Mirror {
     const changes = new Map(this.#hasNewListener ? [...this.#removed].map((id) => [id, []]) : []);
     /** @type {AccordUIMessage[]} */
     const added = [];
+    /** @type {Set<string>} The questions for which an approval response can still be sent. */
+    const open = new Set();
     for (const [id, { seq, turn }] of entries) {
       const isGone = !ranks.has(id) && (turn.command.seq >= loadedSeq || isSuperseded(seq));
       if (!isGone || this.#host.isStreamed(id)) continue;
@@ -111,20 +126,20 @@ export class Mirror {
       if (this.#host.isStreamed(message.id)) continue;
       const old = this.#hasNewListener ? undefined : entries.get(message.id);
       this.#removed.delete(message.id);
+      if (!old?.isInDoubt) for (const { id } of openQuestionsOf(message)) open.add(id);
       if (!old || old.isInDoubt) added.push(message);
       if (old?.isInDoubt || !isEqual(old?.message, message)) changes.set(message.id, [message]);
       this.#shown.add(entry);
     }
     this.#hasNewListener = false;
     if (changes.size === 0) return;
-    for (const listener of this.#listeners)
-      listener((messages) =>
-        insert(
-          messages.flatMap((each) => changes.get(each.id) ?? each),
-          added,
-          ranks,
-        ),
-      );
+    const replace = (/** @type {AccordUIMessage} */ message) => {
+      const change = changes.get(message.id);
+      return !change || responsesOf([message]).some(({ question }) => open.has(question.id))
+        ? message
+        : change;
+    };
+    for (const listener of listeners) listener((messages) => insert(messages.flatMap(replace), added, ranks));
   }
 }
 

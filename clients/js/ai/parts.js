@@ -20,7 +20,7 @@ export function chatPartOf(part) {
   if (type === "source-url") return { type, sourceId: id, ...pick(part, "sourceId", "url", "title") };
   if (type === "source-document")
     return { type, sourceId: id, ...pick(part, "sourceId", "mediaType", "title", "filename") };
-  if (type.startsWith("data-") && type !== "data-question") return { type, id, ...pick(part, "data") };
+  if (type.startsWith("data-")) return { type, id, ...pick(part, "data") };
 }
 
 /** @param {Asked} asked */
@@ -42,6 +42,16 @@ export function decisionOf({ reply }) {
   return data?.toolCallId && typeof data.approved === "boolean"
     ? pick(data, "approved", "reason")
     : undefined;
+}
+
+/**
+ * Returns the reply, if a chat shows it as a user's message. A deleted one has lost the data that would tell.
+ * @param {Asked} asked
+ */
+export function typedReplyOf(asked) {
+  const { question, reply } = asked;
+  const isApproval = reply?.deleted ? question.deleted || question.data?.toolCallId : decisionOf(asked);
+  return isApproval ? undefined : reply;
 }
 
 /**

@@ -13,7 +13,7 @@ import { exchangesOf, openQuestionsOf } from "./messages.js";
  * @property {AccordUIMessage} message
  * @property {number} seq That of the user's post.
  * @property {Turn} turn
- * @property {boolean} [isInDoubt] The chat has cancelled the message's stream, and may lack any of its chunks.
+ * @property {boolean} [isInDoubt] The chat may have another form or none, after a cancelled stream or a failed send.
  */
 
 export class Shown {
@@ -63,6 +63,22 @@ export class Shown {
     this.add({ message, seq: post.seq, turn });
   }
 
+  /**
+   * Undoes what the chat did before a send that has failed.
+   * @param {UIMessage[]} messages The chat's.
+   * @param {(entry: Entry) => boolean} isAffected Whether the chat has changed or dropped a message.
+   */
+  restore(messages, isAffected) {
+    const restored = new Map(messages.map((message) => [message.id, message]));
+    for (const entry of [...this.entries.values()]
+      .filter(isAffected)
+      .sort((one, other) => one.seq - other.seq)) {
+      entry.isInDoubt = true;
+      restored.set(entry.message.id, entry.message);
+    }
+    overwrite(messages, [...restored.values()]);
+  }
+
   /** Returns a message id that records how many questions the chat has shown. */
   generateId() {
     return `${randomKey()}-seen-${this.#questions.size}`;
@@ -76,4 +92,13 @@ export class Shown {
   predates({ id }, question) {
     return Number(/-seen-(\d+)$/.exec(id)?.[1]) <= [...this.#questions].indexOf(question);
   }
+}
+
+/**
+ * Changes a chat's own array. Without `subscribe`, nothing else can add or remove a user's message.
+ * @param {UIMessage[]} messages
+ * @param {UIMessage[]} contents
+ */
+export function overwrite(messages, contents) {
+  if (Object.isExtensible(messages)) messages.splice(0, messages.length, ...contents);
 }

@@ -28,6 +28,9 @@
  * @property {string} [draft] The unstored text of an agent with `reply = "message"`.
  */
 
+/** In a direct conversation, a message without `reply_to` would answer any open question, even an unseen one. */
+export const NO_MESSAGE = "00000000-0000-0000-0000-000000000000";
+
 /**
  * Below feature level 12, a question does not name its job. If the user has answered it, it then belongs to the
  * user's last turn before it.
@@ -41,6 +44,7 @@ export function turnsOf(messages, { username, agent }) {
   /** @type {Map<string | undefined, Message>} By job. */
   const answers = new Map(messages.filter((each) => each.agent).map((each) => [each.reply_to, each]));
   const jobs = new Set([...answers.keys(), ...messages.map(({ job }) => job)]);
+  const ids = new Set(messages.map(({ id }) => id));
   /** @type {Map<string | number | undefined, Asked>} By id and by `seq`. */
   const questions = new Map();
   /** @type {Turn[]} Newest first. */
@@ -53,6 +57,8 @@ export function turnsOf(messages, { username, agent }) {
     }
     if (message.agent || message.username !== username) continue;
     const isCommand = message.message.startsWith("/");
+    // A reply is no command, even if its question is older than the loaded messages.
+    if (!ids.has(repliedId(message) ?? message.id) && !isCommand && !jobs.has(message.id)) continue;
     const isUnaddressed = !agent && !isCommand && !message.reply_to && !message.thread;
     const asked = isUnaddressed
       ? newestUnanswered(turns)
@@ -69,12 +75,18 @@ export function turnsOf(messages, { username, agent }) {
     }
   }
   return turns.reverse().flatMap((turn) => {
-    if (turn.command.deleted || isSuperseded(turn.command.seq)) return [];
     const own = turn.questions.filter(({ question, reply }) => question.job || reply);
+    const isEmpty = turn.command.deleted && !turn.answer && own.length === 0;
+    if (isEmpty || isSuperseded(turn.command.seq)) return [];
     const cut = own.findIndex(({ reply }) => reply && isSuperseded(reply.seq));
     if (cut < 0) return { ...turn, questions: own };
     return { ...turn, questions: [...own.slice(0, cut), { question: own[cut].question }], isCut: true };
   });
+}
+
+/** @param {Message} message */
+export function repliedId({ reply_to }) {
+  return reply_to === NO_MESSAGE ? undefined : reply_to;
 }
 
 /**

@@ -20,13 +20,14 @@ export class Writer {
   /**
    * Returns the chunks that lead to this version.
    * @param {AccordUIMessage} message
+   * @param {object} [messageMetadata] For the first chunk.
    */
-  write({ id, parts }) {
+  write({ id, parts }, messageMetadata) {
     const old = this.#parts;
     const continues = old?.every((part, index) => canBecome(part, parts[index]));
     this.#parts = parts;
     return /** @type {UIMessageChunk[]} */ ([
-      ...(old ? [] : [{ type: "start", messageId: id }]),
+      ...(old ? [] : [{ type: "start", messageId: id, messageMetadata }]),
       // After an approval, even a new stream begins with the parts that the chat has.
       ...(continues ? [] : [{ type: "reset-step" }]),
       ...parts.flatMap((part, index) => chunksOf(continues ? old?.[index] : undefined, part, index)),

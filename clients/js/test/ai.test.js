@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it } from "node:test";
 import { Chat } from "@ai-sdk/react";
-import { lastAssistantMessageIsCompleteWithApprovalResponses as sendAutomaticallyWhen } from "ai";
+import { lastAssistantMessageIsCompleteWithApprovalResponses } from "ai";
 import { AccordChatTransport } from "../ai.js";
 import { PermanentError, Worker } from "../worker.js";
 import { becomes, connect } from "./support/clients.js";
@@ -41,7 +41,8 @@ describe("the AI SDK's chat", () => {
   async function open(t, id = world.channel.id, options = { agent: "dice" }, chatOptions = {}) {
     const accord = connect(t, world.cluster.urls, { username: "sample-a" });
     const transport = new AccordChatTransport(accord, world.channel.server, id, options);
-    const [messages, generateId] = [await transport.loadMessages(), transport.generateId];
+    const messages = await transport.loadMessages();
+    const { generateId, sendAutomaticallyWhen } = transport;
     const chat = new Chat({ transport, messages, generateId, sendAutomaticallyWhen, ...chatOptions });
     const follow = () => t.after(transport.subscribe((update) => (chat.messages = update(chat.messages))));
     const shows = (...messages) => becomes(() => summary(chat.messages), messages);
@@ -137,10 +138,11 @@ describe("the AI SDK's chat", () => {
   /** Returns a function that opens a tab on a new conversation. */
   async function converse(t, kind, reply = "stream", handler = help) {
     await work(t, handler, { triggers: [kind], reply });
-    if (kind === "command") return () => open(t);
+    if (kind === "command")
+      return (chatOptions, options) => open(t, undefined, { agent: "dice", ...options }, chatOptions);
     const accord = connect(t, world.cluster.urls, { username: "sample-a" });
     const { id } = await accord.openDirect(world.channel.server, [], { agent: "dice" });
-    return (chatOptions) => open(t, id, {}, chatOptions);
+    return (chatOptions, options = {}) => open(t, id, options, chatOptions);
   }
   const say = ({ chat }, text, messageId) => ended(chat.sendMessage({ text, messageId }));
   const jobStates = async ({ join }) =>
@@ -172,11 +174,11 @@ describe("the AI SDK's chat", () => {
         ["user", "Help"],
         ["assistant", { text: "Refund?", closed: true }],
       ];
-      await tab.shows(...closed, ...heard("yes"));
-      for (const text of ["Help", "yes"]) await say(tab, text);
+      await tab.shows(...refund);
+      await say(tab, "yes");
       await say(tab, "edited", tab.chat.messages.at(-2).id);
-      await tab.shows(...closed, ...heard("yes"), ...closed, ...heard("edited"));
-      assert.deepEqual(await jobStates(tab), ["cancelled", "done", "cancelled", "done"]);
+      await tab.shows(...closed, ...heard("edited"));
+      assert.deepEqual(await jobStates(tab), ["cancelled", "cancelled", "done"]);
     });
   }
 
@@ -196,6 +198,173 @@ describe("the AI SDK's chat", () => {
     const metadata = { replyTo: tab.chat.messages[1].parts[0].id };
     await ended(tab.chat.sendMessage({ text: "yes", metadata }));
     await tab.shows(...refunded, ...heard("early"), ["user", "yes"], close);
+  });
+
+  it("repeats the command with its data, also after a reply, a refused reply or a reload", async (t) => {
+    const tab = await converse(t, "direct", "stream", async (job) => {
+      await job.ask(`${job.text} ${job.command.data?.doc}?`);
+      return "Done";
+    });
+    const asks = ({ shows }, text, doc) => shows(["user", text], ["assistant", { text: `${text} ${doc}?` }]);
+    const first = await tab();
+    const refused = "x".repeat(20_000);
+    await ended(first.chat.sendMessage({ text: refused }, { body: { doc: 1 } }));
+    await say(first, "Read", first.chat.lastMessage.id);
+    for (const text of ["yes", refused]) {
+      await ended(first.chat.sendMessage({ text }, { body: { doc: "reply" } }));
+      await ended(first.chat.regenerate());
+      await asks(first, "Read", 1);
+    }
+    await say(first, "yes");
+    const loaded = await tab();
+    await ended(loaded.chat.regenerate());
+    await asks(loaded, "Read", 1);
+    await ended(loaded.chat.regenerate({ body: { doc: 2 } }));
+    await say(loaded, "Print", loaded.chat.messages[0].id);
+    for (const each of [loaded, await tab()]) await asks(each, "Print", 2);
+  });
+
+  /** Asks for the approval of one call for each word. */
+  async function runTools(job) {
+    const calls = job.text.split(" ").map((id) => ({ id, type: "tool-run", toolCallId: id, input: id }));
+    for (const call of calls) await job.part({ ...call, state: "input-available" });
+    for (const call of calls) {
+      await job.ask("Sure?", { data: { toolCallId: call.id } });
+      await job.part({ ...call, state: "output-available", output: "done" });
+    }
+  }
+  const callsOf = ({ chat }) => chat.messages.flatMap(({ parts }) => parts.filter(({ input }) => input));
+  const hasCalls = (tab, ...calls) =>
+    becomes(() => callsOf(tab).map(({ input, state }) => `${input} ${state}`), calls);
+  async function approve(tab, name, reason) {
+    const find = () => callsOf(tab).find(({ input }) => input === name)?.approval;
+    const { id } = await until("the request", find);
+    await tab.chat.addToolApprovalResponse({ id, approved: true, reason });
+  }
+
+  for (const isSubscribed of [true, false]) {
+    const mode = `${isSubscribed ? "with" : "without"} subscribe`;
+
+    it(`sends approvals of earlier messages, also those given during a stream, ${mode}`, async (t) => {
+      const handler = async (job) => {
+        if (job.text === "loud") await job.stream("Wait");
+        await (job.text.length === 1 ? runTools(job) : once(job.signal, "abort"));
+      };
+      const load = await converse(t, "direct", "stream", handler);
+      const tabs = await Promise.all([..."abcde"].map(() => load()));
+      for (const [index, each] of tabs.entries()) await say(each, "abcde"[index]);
+      await tabs[4].transport.stop();
+      const tab = await load();
+      if (isSubscribed) tab.follow();
+      const finished = () =>
+        callsOf(tab)
+          .flatMap(({ input, output }) => (output ? input : []))
+          .join("");
+      await approve(tab, "a");
+      await becomes(() => [finished(), tab.chat.status], ["a", "ready"]);
+      // The chat then ends with an assistant message, or with the user's.
+      for (const [text, names, all] of [
+        ["loud", "bc", "abc"],
+        ["silent", "d", "abcd"],
+      ]) {
+        const sending = say(tab, text);
+        await tab.receives(text === "loud" ? "Wait" : text);
+        for (const name of names) await approve(tab, name);
+        await Promise.all([tab.transport.stop(), sending]);
+        assert.deepEqual([finished(), tab.chat.status], [all, "ready"]);
+      }
+      const view = (each) => [
+        contents(each),
+        each.chat.messages.map(({ metadata }) => !metadata?.interrupted),
+      ];
+      await becomes(() => view(tab), view(await load()));
+    });
+
+    it(`undoes a refused edit, regeneration or approval, ${mode}`, async (t) => {
+      const handler = (job) => (job.text === "a" ? runTools(job) : help(job));
+      const load = await converse(t, "direct", "stream", handler);
+      const tab = await load();
+      if (isSubscribed) tab.follow();
+      for (const text of ["Old", "Older"]) await say(tab, text);
+      await say(tab, "Help", tab.chat.messages[0].id);
+      for (const text of ["yes", "no", "a"]) await say(tab, text);
+      const [{ chat }, before, large] = [tab, contents(await load()), "x".repeat(20_000)];
+      const messageId = chat.messages[0].id;
+      for (const refused of [
+        () => say(tab, large, messageId),
+        () => chat.sendMessage({ parts: [{ type: "data-sample" }], messageId }),
+        () => chat.regenerate({ messageId: chat.messages[3].id, body: { large } }),
+        () => approve(tab, "a", large),
+      ]) {
+        chat.clearError();
+        await refused();
+        await becomes(() => [chat.status, contents(tab)], ["error", before]);
+      }
+      await approve(tab, "a");
+      await hasCalls(tab, "a output-available");
+    });
+  }
+
+  it("keeps the calls in order and in one message, after a stop and a deleted approval", async (t) => {
+    const load = await converse(t, "direct", "stream", runTools);
+    const tab = await load();
+    await say(tab, "a b c");
+    await approve(tab, "a");
+    await hasCalls(tab, "a output-available", "b approval-requested");
+    await tab.transport.stop();
+    const channel = tab.join();
+    await channel.delete(channel.state.messages.find(({ message }) => message === "yes").seq);
+    const loaded = await load();
+    await hasCalls(loaded, "a output-available", "b output-error", "c output-error");
+    assert.equal(loaded.chat.messages.length, 2);
+  });
+
+  it("loads whole turns for any history, and does not count superseded ones", async (t) => {
+    const load = await converse(t, "direct");
+    const tab = await load();
+    for (const text of ["Help", "yes", "no", "Help", "yes", "no"]) await say(tab, text);
+    for (let history = 1; history <= 12; history++) {
+      const loaded = contents(await load({}, { history }));
+      assert.deepEqual(loaded, contents(tab).slice(history > 6 || loaded.length > 6 ? 0 : 6));
+    }
+    await say(tab, "Again");
+    for (let count = 0; count < 4; count++) await ended(tab.chat.regenerate());
+    assert.deepEqual(contents(await load({}, { history: 3 })).slice(-8), contents(tab).slice(-8));
+  });
+
+  it("loads a waiting turn that is older than the history", async (t) => {
+    const load = await converse(t, "command");
+    await say(await load(), "Help");
+    for (const text of "abc") await world.cluster.post(world.channel, text);
+    await (await load({}, { history: 2 })).shows(...refund);
+  });
+
+  it("shows an answer's own data-question parts, and takes none for a question", async (t) => {
+    const tab = await (
+      await converse(t, "direct", "stream", async (job) => {
+        await job.part({ id: "q", type: "data-question", data: job.text === "A" ? { text: "Quiz" } : null });
+      })
+    )();
+    for (const text of "ABA") await say(tab, text);
+    assert.deepEqual(
+      tab.chat.messages.map(({ parts: [part] }) => part?.text ?? part?.data),
+      ["A", { text: "Quiz" }, "B", null, "A", { text: "Quiz" }],
+    );
+  });
+
+  it("resumes with the turns that were stored since the load", async (t) => {
+    const load = await converse(t, "direct");
+    const tab = await load();
+    await say(tab, "Old");
+    const late = await load();
+    await say(tab, "A", tab.chat.messages[0].id);
+    await say(tab, "B");
+    await late.receives("Heard B");
+    const loaded = late.chat.messages;
+    // React's strict mode resumes twice, which aborts the first call.
+    await ended(Promise.all([late.chat.resumeStream(), late.chat.resumeStream()]));
+    await late.shows(...heard("A"), ...heard("B"));
+    assert.notEqual(late.chat.messages, loaded, "React renders only a new array");
   });
 
   it("stops no job of another tab", async (t) => {
@@ -276,7 +445,7 @@ describe("the AI SDK's chat", () => {
       ["user", "Go"],
       ["assistant", ...parts],
     ];
-    const live = await tab();
+    const live = await tab({ sendAutomaticallyWhen: lastAssistantMessageIsCompleteWithApprovalResponses });
     await say(live, "Go");
     const stale = await tab();
     await stale.shows(...turn("mail approval-requested", asked("mail")));
@@ -320,7 +489,7 @@ describe("the AI SDK's chat", () => {
       const seqOf = (text) => channel.state.messages.findLast(({ message }) => message === text).seq;
       await channel.delete(seqOf("A"));
       await channel.edit(seqOf("B"), "C");
-      await allShow(["user", "C"], ["assistant", "Heard B"]);
+      await allShow(["assistant", "Heard A"], ["user", "C"], ["assistant", "Heard B"]);
     });
 
     it(`marks a failure and a cut answer, live and after a reload, with reply = ${reply}`, async (t) => {
