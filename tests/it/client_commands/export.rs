@@ -554,8 +554,9 @@ fn a_missing_agent_fails_an_import_before_its_first_write() {
             r#""type":"channel""#,
             r#""type":"channel","direct":true,"users":["ada"],"agent":"gone""#,
         );
-        for command in ["import Agentless - --dry-run", "import Agentless -"] {
-            assert_ends(&typed(cluster, command, &file).await, 2, "lacks (gone)");
+        for flags in [" --dry-run", ""] {
+            let command = format!("import {} copy -{flags}", room.channel.server);
+            assert_ends(&typed(cluster, &command, &file).await, 2, "lacks (gone)");
         }
     });
 }
