@@ -62,18 +62,16 @@ impl Redundancy {
         if is_small {
             self.small += 1;
         } else if complete < majority {
-            // A node that is silent may only be slow.
-            let can_serve = |gap: &&Option<Gap>| {
-                matches!(
-                    gap,
-                    None | Some(Gap::Behind | Gap::Silent | Gap::Restarting | Gap::Unlinked)
-                )
+            let has_halted = matches!(replicas[&node], Some(Gap::Halted | Gap::HaltedAhead));
+            let can_serve = |gap: &&Option<Gap>| match gap {
+                // A node that is silent may only be slow.
+                None | Some(Gap::Behind | Gap::Silent | Gap::Restarting | Gap::Unlinked) => true,
+                // It still votes, so the group serves reads. They do not depend on a halted replica.
+                Some(Gap::DiskFull) => !has_halted,
+                Some(Gap::Down | Gap::Recovering | Gap::Halted | Gap::HaltedAhead) => false,
             };
             self.without_majority += 1;
-            self.halted += u64::from(matches!(
-                replicas[&node],
-                Some(Gap::Halted | Gap::HaltedAhead)
-            ));
+            self.halted += u64::from(has_halted);
             self.serving += u64::from(replicas.values().filter(can_serve).count() >= majority);
             (self.obstacles).extend(others().filter_map(|(voter, gap)| Some((*voter, (*gap)?))));
         }
@@ -130,6 +128,8 @@ mod tests {
             (&[Some(Gap::Halted), OK, DOWN], [1, 0, 0, 1]),
             (&[DOWN, OK, Some(Gap::Halted)], [1, 0, 0, 0]),
             (&[DOWN, OK, Some(Gap::HaltedAhead)], [1, 0, 0, 1]),
+            (&[Some(Gap::DiskFull), OK, DOWN], [1, 1, 0, 1]),
+            (&[Some(Gap::Halted), OK, Some(Gap::DiskFull)], [1, 0, 0, 1]),
             (&[OK, OK, OK, DOWN], [1, 1, 0, 1]),
             (&[OK, OK, OK, OK, DOWN], [0, 0, 0, 0]),
             (&[OK, OK], [0, 0, 1, 0]),
