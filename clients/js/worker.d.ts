@@ -9,7 +9,7 @@ declare class RetryLater extends Error {
     /**
      * @param {number} afterMs At most an hour of it counts.
      * @param {{cause?: unknown}} [options] If `cause` is the error of a step, that step runs again. Without a `cause`,
-     *   the failed steps run again that no other step or question has followed.
+     *   the failed steps run again that no step's result and no reply has followed.
      */
     constructor(afterMs: number, options?: {
         cause?: unknown;

@@ -157,6 +157,27 @@ describe("a question", () => {
     assert.match(node.log.at(-1).error, /own key/);
   });
 
+  it("keeps its reply from an equal one that overtakes it, and gets it in another branch", async (t) => {
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    for (const isEqual of [true, false]) {
+      const [node, approved] = [new FakeJob(), []];
+      async function tool(job, name, delay) {
+        await delay;
+        await job.ask(isEqual ? "Sure?" : name);
+        approved.push(name);
+      }
+      await node.runOnce((job) =>
+        Promise.all([tool(job, "mail"), tool(job, "delete", new Promise(() => {}))]),
+      );
+      node.runOnce((job) =>
+        Promise.all([isEqual && tool(job, "mail", ticks(20)), tool(job, isEqual ? "delete" : "mail")]),
+      );
+      for (let count = 0; count < 100; count++) await tick().then(() => t.mock.timers.tick(100));
+      assert.deepEqual(approved, isEqual ? [] : ["mail"]);
+      assert.equal(/own key/.test(node.log.at(-1).error), isEqual);
+    }
+  });
+
   it("takes the reply in an older worker's checkpoint only if the posted question is equal", async () => {
     const checkpoint = {
       saved: { '["step","a",0]': { value: 7 } },
@@ -279,7 +300,7 @@ describe("a replay", () => {
   });
 
   it("runs a step again after a loop of tries and sleeps", async () => {
-    for (const giveUp of [(last) => last, () => new RetryLater(1)]) {
+    for (const giveUp of [(last) => last, () => new RetryLater(1), () => new Error("sample failure")]) {
       const node = await new FakeJob().finish(async (job) => {
         for (let tries = 1; ; tries++) {
           const result = await job
@@ -292,6 +313,69 @@ describe("a replay", () => {
       });
       assert.deepEqual([node.text, node.attempt], ["paid", 2]);
     }
+  });
+
+  it("runs failed steps again for a RetryLater without a cause, unless a result has followed", async () => {
+    const later = () => Promise.reject(new RetryLater(1));
+    for (const [fallback, text] of [
+      [(job) => job.step("b", decline).catch(later), "a"],
+      [(job) => job.step("b", decline).catch((cause) => Promise.reject(new RetryLater(1, { cause }))), "b"],
+      [(job) => job.step("b", later), "b"],
+      [(job) => job.step("b", () => job.step("inner", () => {}).then(decline)).catch(later), "b"],
+      [(job) => Promise.all([job.step("b", () => ticks(9)), ticks(5).then(later)]), "b"],
+      [(job) => job.ask("By invoice?").then(later), "b"],
+    ]) {
+      const node = await new FakeJob().finish((job) =>
+        job
+          .step("a", () => (job.attempt === 1 ? decline() : "a"))
+          .catch(() => (job.attempt === 1 ? fallback(job) : "b")),
+      );
+      assert.equal(node.text, text, `${fallback}`);
+    }
+  });
+
+  it("keeps a failure if a later attempt ends before it reaches the fallback", async () => {
+    for (const error of [new RetryLater(1), new Error("sample failure"), undefined]) {
+      const node = await new FakeJob().finish((job) =>
+        job
+          .step("card", () => (job.attempt === 1 ? decline() : "paid twice"))
+          .catch(async (caught) => {
+            await job.sleep(1);
+            if (job.attempt === 2) throw error ?? caught;
+            await job.step("invoice", () => {});
+            return job.attempt === 1 ? decline() : "paid once";
+          }),
+      );
+      assert.deepEqual([node.state, node.text], error ? ["done", "paid once"] : ["failed", ""]);
+    }
+  });
+
+  it("does not shift the results of a loop's steps into the place of a failure", async () => {
+    for (const wrap of [(cause) => cause, (cause) => new RetryLater(1, { cause }), () => new RetryLater(1)]) {
+      const sent = [];
+      const { log } = await new FakeJob().finish(async (job) => {
+        const errors = [];
+        for (const to of "ab")
+          await job.step("mail", () => (to === "a" ? decline() : sent.push(to))).catch((e) => errors.push(e));
+        if (job.attempt === 1) throw wrap(errors[0]);
+      });
+      assert.deepEqual(sent, ["b"]);
+      assert.match(log.find(({ action }) => action === "fail").detail, /"mail".*own name/);
+    }
+  });
+
+  it("follows a failure although another step hangs", async (t) => {
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    const node = new FakeJob();
+    node.runOnce((job) => Promise.all([job.step("a", () => new Promise(() => {})), job.step("b", decline)]));
+    for (let seconds = 0; seconds < 600; seconds++) await tick().then(() => t.mock.timers.tick(1_000));
+    assert.equal(node.log.at(-1).detail, "sample refusal");
+  });
+
+  it("is not needed for a sleep that has lost a race", async () => {
+    const node = new FakeJob();
+    await node.runOnce((job) => Promise.race([job.step("a", () => "a"), job.sleep(60_000)]));
+    assert.deepEqual([node.state, node.text], ["done", "a"]);
   });
 
   it("lets no step win a race that it has lost to a timer", async () => {
@@ -347,6 +431,14 @@ describe("parts", () => {
     const { parts, log } = await new FakeJob().finish(handler);
     assert.equal(`${[...parts.values()].map(({ id, at }) => id + at)}`, "a2,b3,c4,d5,e6");
     assert.ok(!log.some(({ restart }) => restart));
+  });
+
+  it("fail the job at once if they are invalid or too large", async () => {
+    for (const part of [{ id: "a" }, { id: "a", type: "sample", large: large + large }]) {
+      const node = new FakeJob();
+      await node.runOnce((job) => job.step("tool", () => job.part(part)));
+      assert.equal(node.state, "failed");
+    }
   });
 
   it("are left out with a warning on an older node, and refused without a streamed reply", async (t) => {

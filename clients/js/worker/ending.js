@@ -3,7 +3,7 @@
 import { checkArgument, checkText, parseData } from "../src/error.js";
 import { parseTransaction } from "../src/fields.js";
 import { PermanentError, RetryLater } from "./job.js";
-import { parseCall } from "./journal.js";
+import { parseCall, stepKeyOf } from "./journal.js";
 import { byteLength, cutToBytes, wellFormed, wellFormedJson } from "./text.js";
 
 /** @import { HandlerResult } from "./job.js" */
@@ -50,13 +50,16 @@ export function describeFailure(error, { isPublic, retry }, journal) {
  * @param {Journal} journal
  */
 function adviceOn(journal) {
-  const [key] =
+  const [key = ""] =
     journal
       .entries()
       .filter(([, { error }]) => error)
       .at(-1) ?? [];
-  const name = key && parseCall(key.replace(/,"try",\d+\]$/, "]"))?.name;
+  const name = parseCall(stepKeyOf(key))?.name;
   if (name === undefined) return "";
   const step = cutToBytes(name, STEP_NAME_BYTES_MAX);
-  return ` (The failure of step "${step}" is saved. To run it again, throw a RetryLater with its error as the cause.)`;
+  const remedy = journal.get(stepKeyOf(key))
+    ? "give each step its own name"
+    : "throw a RetryLater with its error as the cause";
+  return ` (The failure of step "${step}" is saved. To run it again, ${remedy}.)`;
 }

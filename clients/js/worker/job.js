@@ -77,7 +77,7 @@ export class RetryLater extends Error {
   /**
    * @param {number} afterMs At most an hour of it counts.
    * @param {{cause?: unknown}} [options] If `cause` is the error of a step, that step runs again. Without a `cause`,
-   *   the failed steps run again that no other step or question has followed.
+   *   the failed steps run again that no step's result and no reply has followed.
    */
   constructor(afterMs, options) {
     checkArgument(Number.isFinite(afterMs), "afterMs must be a number.");
@@ -130,7 +130,11 @@ export class Job {
    * @returns {Promise<void>} Resolves once the part is queued.
    */
   part(part) {
-    return this.#host.part(parsePart(wellFormedJson(part)));
+    try {
+      return this.#host.part(parsePart(wellFormedJson(part)));
+    } catch (cause) {
+      throw new PermanentError(/** @type {Error} */ (cause).message, { cause });
+    }
   }
 
   /**

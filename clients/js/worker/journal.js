@@ -14,6 +14,8 @@ import { byteLength, wellFormed } from "./text.js";
  * @property {any} [value] The result of a step or a wait.
  * @property {import("./errors.js").SavedError} [error] The failure of a step.
  * @property {string} [next] The call that followed the failure.
+ * @property {"yes" | "maybe"} [handled] Set once another step or a question has followed the failure. It is `maybe` if
+ *   its scope had already failed, because `Promise.all` then hides further errors.
  * @property {number} [failures] The failed tries before the result.
  * @property {string} [text] The text that a step streamed.
  * @property {number} [pieces] The number of further entries that hold the text instead.
@@ -22,6 +24,7 @@ import { byteLength, wellFormed } from "./text.js";
  * @property {{key: string, ms: number}} [after] The last call that began beside the step, and the step's duration.
  * @property {string[]} [kept] The keys of the saved failures within a step that caused its own.
  * @property {string} [slot] The key of a question's reply.
+ * @property {string} [branch] The branch that asked a question without a key.
  * @property {number} [misses] Of a wait: the runs in a row, up to its own, that did not pass the newest wait.
  */
 
@@ -111,6 +114,12 @@ export class Journal {
 
   get hasUnreadOutput() {
     return [...this.#unread].some((key) => this.#entries.has(key));
+  }
+
+  /** The order of the newest result of a step or a question. */
+  get lastResultOrder() {
+    const results = this.entries().filter(([key]) => ["step", "ask"].includes(parseCall(key)?.kind ?? ""));
+    return results.at(-1)?.[1].order ?? 0;
   }
 
   nextOrder() {
@@ -231,6 +240,11 @@ export class Journal {
  */
 export function subkey(key, kind, index) {
   return `${key.slice(0, -1)},"${kind}",${index}]`;
+}
+
+/** @param {string} tryKey */
+export function stepKeyOf(tryKey) {
+  return tryKey.replace(/,"try",\d+\]$/, "]");
 }
 
 /**

@@ -16,10 +16,13 @@ import { digest, parseCall } from "./journal.js";
  * @property {string} message
  * @property {string} key Of the entry that binds it.
  * @property {string} slot
+ * @property {string} [branch]
  * @property {boolean} hasKey Whether the handler gave it one.
  * @property {boolean} hasData
  * @property {boolean} hasRival Whether another question with its text was open at the same time.
  */
+
+const STACK_FRAMES_MAX = 64;
 
 export class Questions {
   #journal;
@@ -72,12 +75,21 @@ export class Questions {
       message,
       key,
       slot,
+      branch: name === undefined ? currentBranch() : undefined,
       hasKey: name !== undefined,
       hasData: data !== undefined,
       hasRival: rivals.length > 0,
     };
     this.#open.add(question);
     return question;
+  }
+
+  /**
+   * Returns whether another branch seems to have posted the question. A deploy can also cause that.
+   * @param {Question} question
+   */
+  hasMoved({ key, branch }) {
+    return branch !== (this.#journal.get(key)?.branch ?? branch);
   }
 
   /**
@@ -94,15 +106,25 @@ export class Questions {
       }
       this.bind(question);
     }
+    if (this.hasMoved(question)) this.bind(question);
     this.#open.delete(question);
     return true;
   }
 
-  /** @param {{key: string, slot: string}} question */
-  bind({ key, slot }) {
-    this.#journal.set(key, { slot });
+  /** @param {{key: string, slot: string, branch?: string}} question */
+  bind({ key, slot, branch }) {
+    this.#journal.set(key, { slot, branch });
     this.#boundSlots.add(slot);
   }
+}
+
+/** Returns the caller's index in each `Promise.all` or similar call that awaits it, as far as V8's stack shows them. */
+function currentBranch() {
+  const { stackTraceLimit } = Error;
+  Reflect.set(Error, "stackTraceLimit", STACK_FRAMES_MAX);
+  const error = new Error();
+  Reflect.set(Error, "stackTraceLimit", stackTraceLimit);
+  return `${String(error.stack).match(/(?<=Promise\.\w+ \(index )\d+/g) ?? ""}`;
 }
 
 /**

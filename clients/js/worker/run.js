@@ -30,6 +30,8 @@ const PERMANENT_STATUSES = [400, 413, 422];
 /** How long new work waits for a concurrent branch to replay, and how often it checks. */
 const CATCH_UP_MS = 5_000;
 const CATCH_UP_POLL_MS = 10;
+/** How long a failed handler's other steps may go on. One of them may be waiting for the step that has failed. */
+const FAILING_MS_MAX = 300_000;
 /** A question that differs in each run would be asked forever. This many runs in a row may miss the newest wait. */
 const MISSES_MAX = 3;
 /** How many messages before a reply are searched for its question. */
@@ -60,7 +62,7 @@ export class Run {
   #root;
   /** @type {Set<Scope>} The root, and the steps that have not ended. */
   #scopes = new Set();
-  /** @type {"running" | "suspending" | "waiting" | "failing"} While it is suspending, steps can still start. */
+  /** @type {"running" | "suspending" | "waiting" | "ending"} While it is suspending, steps can still start. */
   #phase = "running";
   /** @type {JobEnd | undefined} Set if the lease has ended before the handler. */
   #end;
@@ -69,8 +71,8 @@ export class Run {
   #stopped;
   /** @type {Set<Promise<unknown>>} Running steps. Their results are saved before the lease ends. */
   #steps = new Set();
-  /** @type {Set<Promise<unknown>>} Calls that have not returned, in case the handler does not await them. */
-  #calls = new Set();
+  /** @type {Map<Promise<unknown>, {isSleep: boolean}>} Calls that have not returned. The handler may not await them. */
+  #calls = new Map();
   #attempt;
   #isLevel12;
   /** The node's time at which `performance.now()` was 0. */
@@ -120,7 +122,7 @@ export class Run {
       stream: (source) => this.#track(this.#stream(source)),
       part: (part) => this.#track(this.#part(part)),
       step: (name, action) => this.#track(this.#step(name, action)),
-      wait: (wait) => this.#track(this.#wait(wait)),
+      wait: (wait) => this.#track(this.#wait(wait), !wait.message),
     });
     if (this.#journal.isEdited && !allowEdits) this.#refuse(new PermanentError(EDITED));
   }
@@ -144,7 +146,10 @@ export class Run {
       });
       this.handled = handling.catch(() => {});
       const result = await abortable(handling, signal);
-      await abortable(Promise.all(this.#calls), signal);
+      // A sleep that has lost a race need not begin.
+      const onlySleeps = [...this.#calls.values()].every(({ isSleep }) => isSleep);
+      if (this.#phase === "suspending" && onlySleeps) this.#phase = "ending";
+      else await abortable(Promise.all(this.#calls.keys()), signal);
       this.#checkPath(this.#root);
       await abortable(this.#answer.appends.flush(), signal);
       await this.#require(() => this.#answer.complete(parseResult(result), this.#root.output));
@@ -191,14 +196,17 @@ export class Run {
 
   /** @param {unknown} error */
   async #handlerFailed(error) {
-    this.#phase = "failing";
+    this.#phase = "ending";
     try {
       // A further attempt would replay the failure that has ended this one.
       this.#isPermanent = this.#forgetCauses(this.#root, error).length > 0;
     } catch (divergence) {
       return this.#fail(divergence, true);
     }
+    const timer = new Timer();
+    timer.set(FAILING_MS_MAX, () => this.#abort(error));
     await this.#stepsSaved().catch(() => {});
+    timer.clear();
     this.#abort(error);
     await this.#journal.save().catch(() => {});
     return this.#fail(error, false);
@@ -294,7 +302,7 @@ export class Run {
    */
   async #runStep(parent, { key, tryKey, failures }, action) {
     // The lease would end before the result is saved.
-    if (this.#phase === "waiting" || (this.#phase === "failing" && parent === this.#root))
+    if (this.#phase === "waiting" || (this.#phase === "ending" && parent === this.#root))
       await this.#aborted();
     const scope = new Scope(this.#journal, key, parent);
     const running = new Promise((resolve) => {
@@ -389,7 +397,9 @@ export class Run {
     const saved = this.#journal.get(key);
     if (saved) {
       if (key === this.#missedWait?.[0]) this.#missedWait = undefined;
-      await this.#takeTurn(saved.order);
+      // If the branch that posted it arrives meanwhile, the two equal questions end the job.
+      if (question && this.#questions.hasMoved(question)) await this.#takeLateTurn(saved.order, CATCH_UP_MS);
+      else await this.#takeTurn(saved.order);
       if (key === this.#answer.mutedUntil) this.#answer.unmute(this.#root.output);
       if (!question || this.#questions.accept(question)) return structuredClone(saved.value);
     }
@@ -411,7 +421,7 @@ export class Run {
     const isStuck = () => this.#misses > MISSES_MAX;
     if (isStuck()) await this.#catchUp(isStuck);
     await this.#stepsSaved();
-    if (this.#phase === "failing") return;
+    if (this.#phase === "ending") return;
     if (isStuck()) throw new PermanentError(UNSTABLE);
     this.#phase = "waiting";
     // The next run assumes that the answer has the output of all saved steps, also of a slow branch.
@@ -455,14 +465,23 @@ export class Run {
    */
   async #takeStepTurn(scope, { order, after }) {
     if (!after || scope.hasCalled(after.key)) return this.#takeTurn(order);
+    // A deploy may have removed that call.
+    return this.#takeLateTurn(order, after.ms + CATCH_UP_MS, () => scope.hasCalled(after.key));
+  }
+
+  /**
+   * @param {number} order
+   * @param {number} delayMs
+   * @param {() => boolean} isReady Ends the delay early.
+   */
+  async #takeLateTurn(order, delayMs, isReady = () => false) {
     const timer = new Timer();
     let isDue = false;
-    // A deploy may have removed that call.
-    timer.set(after.ms + CATCH_UP_MS, () => {
+    timer.set(delayMs, () => {
       isDue = true;
       this.#turns.wake();
     });
-    const turn = this.#turns.take(order, () => isDue || this.#signal.aborted || scope.hasCalled(after.key));
+    const turn = this.#turns.take(order, () => isDue || this.#signal.aborted || isReady());
     await turn.finally(() => timer.clear());
     throwIfAborted(this.#signal);
   }
@@ -514,9 +533,9 @@ export class Run {
    * @template T
    * @param {Promise<T>} call
    */
-  #track(call) {
+  #track(call, isSleep = false) {
     const forget = () => this.#calls.delete(call);
-    this.#calls.add(call);
+    this.#calls.set(call, { isSleep });
     call.then(forget, forget);
     return call;
   }

@@ -5,7 +5,7 @@
 
 import { hasKnownClass, withCauses } from "./errors.js";
 import { RetryLater } from "./job.js";
-import { subkey } from "./journal.js";
+import { parseCall, stepKeyOf, subkey } from "./journal.js";
 import { Output } from "./output.js";
 
 /** @import { Entry, Journal } from "./journal.js" */
@@ -81,7 +81,7 @@ export class Scope {
   addFailure({ key, tryKey }, error, entry) {
     // The next try has the same key, so it finds the inner steps that this one has saved.
     this.#used.delete(key);
-    this.#failures.set(tryKey, { stepKey: key, error, entry });
+    this.#failures.set(tryKey, { stepKey: key, error, entry, isHandled: entry.handled === "yes" });
     if (entry.next && !hasKnownClass(entry.error)) this.#expected.push(entry.next);
   }
 
@@ -96,14 +96,17 @@ export class Scope {
   }
 
   /**
-   * Adds the new failures to the journal. Returns whether there are any.
+   * Adds the new and the newly handled failures to the journal. Returns whether there are any.
    * @param {string} [next] The key of the call with which the scope goes on.
    */
   keepFailures(next) {
-    const unsaved = [...this.#failures].filter(
-      ([key, { error }]) => !this.#journal.get(key) && !this.#uncaught.has(error),
-    );
-    for (const [key, { entry }] of unsaved) this.#journal.set(key, { ...entry, next });
+    const unsaved = [...this.#failures].filter(([key, { error, isHandled }]) => {
+      const saved = this.#journal.get(key);
+      return saved ? isHandled && !saved.handled : !this.#uncaught.has(error);
+    });
+    const handled = this.#uncaught.size > 0 ? "maybe" : "yes";
+    for (const [key, { entry, isHandled }] of unsaved)
+      this.#journal.set(key, { next, ...entry, ...this.#journal.get(key), ...(isHandled && { handled }) });
     return unsaved.length > 0;
   }
 
@@ -114,15 +117,31 @@ export class Scope {
   fail(thrown) {
     this.#uncaught = withCauses(thrown);
     const isRetry = thrown instanceof RetryLater;
+    const retriedAfter = isRetry && this.#retriesAll(thrown) ? this.#journal.lastResultOrder : Infinity;
+    // A later call with the same name may be a loop's next item, whose result must stay in its place.
+    const canRun = (/** @type {string} */ key) => !this.#journal.get(stepKeyOf(key));
     /** @type {{retried: string[], kept: string[]}} */
     const { retried, kept } = { retried: [], kept: [] };
     for (const [key, { error, entry, isHandled }] of this.#failures) {
-      if (isRetry && thrown.cause === undefined && !isHandled) this.#uncaught.add(error);
-      if (!this.#uncaught.has(error)) continue;
-      (isRetry ? retried : kept).push(...(entry.kept ?? []));
-      if (this.#journal.get(key)) (isRetry || !isHandled ? retried : kept).push(key);
+      const isCause = this.#uncaught.has(error);
+      if (isCause)
+        for (const inner of entry.kept ?? []) (isRetry && canRun(inner) ? retried : kept).push(inner);
+      if (!this.#journal.get(key)) continue;
+      const runsAgain = isCause ? isRetry || !isHandled : !(isHandled || entry.handled);
+      if (canRun(key) && (runsAgain || entry.order > retriedAfter)) retried.push(key);
+      else if (isCause) kept.push(key);
     }
     return { retried, kept };
+  }
+
+  /**
+   * Returns whether an error names no step, and no step is running that could still succeed.
+   * @param {RetryLater} thrown
+   */
+  #retriesAll(thrown) {
+    const isOfStep = [...this.#failures.values()].some(({ error }) => error === thrown);
+    const isBusy = [...this.#used].some((key) => parseCall(key)?.kind === "step" && !this.#journal.get(key));
+    return thrown.cause === undefined && !isOfStep && !isBusy;
   }
 
   /** Whether it has yet to repeat a call that followed a failure. `instanceof` may have led to another path. */

@@ -254,7 +254,7 @@ def test_a_changed_question_is_asked_again_and_its_run_gets_the_reply(level, wor
     node.latency = partial(random.Random(0).uniform, 0, 0.02)
     node.serve(handler, workers)
     assert (node.state, node.text, len(node.questions)) == ("complete", "a=b=", 3)
-    # Version 0.5 would give the unused reply to the next question.
+    # Version 0.4 would give the unused reply to the next question.
     assert node.checkpoint["answers"][0]["message"] == node.questions[1]
 
 
@@ -288,7 +288,7 @@ def test_a_deploy_that_changes_the_questions_leaves_the_whole_text(node, questio
     assert (node.text, node.questions.count("b")) == (f"<{questions}>", 1)
 
 
-def begin_with_version_0_5(node, questions, times_out=False):
+def begin_with_version_0_4(node, questions, times_out=False):
     answers = []
     for text in questions:
         seq = len(node.messages) + 2
@@ -305,14 +305,14 @@ def begin_with_version_0_5(node, questions, times_out=False):
 
 @pytest.mark.parametrize("times_out", [False, True])
 @pytest.mark.parametrize("change", [None, "added", "data", "edited_at", "deleted", "forbidden"])
-def test_a_wait_from_version_0_5_counts_only_for_the_posted_question(node, change, times_out):
+def test_a_wait_from_version_0_4_counts_only_for_the_posted_question(node, change, times_out):
     questions = "cab" if change == "added" else "ab"
 
     async def handler(job):
         for question in questions:
             await job.ask(question)
 
-    begin_with_version_0_5(node, "ab", times_out)
+    begin_with_version_0_4(node, "ab", times_out)
     if change == "forbidden":
         node.messages = None
     elif change in ("data", "edited_at", "deleted"):
@@ -323,11 +323,11 @@ def test_a_wait_from_version_0_5_counts_only_for_the_posted_question(node, chang
 
 @pytest.mark.parametrize("link", [{}, {"reply_to": "a"}, {"thread": 2}])
 @pytest.mark.parametrize("question", "ab")
-def test_a_reply_from_version_0_5_is_not_matched_to_another_jobs_question(node, link, question):
+def test_a_reply_from_version_0_4_is_not_matched_to_another_jobs_question(node, link, question):
     async def handler(job):
         await job.ask(question)
 
-    begin_with_version_0_5(node, "a")
+    begin_with_version_0_4(node, "a")
     node.messages[1] |= {"message": "b", "reply_to": None}
     node.input |= link
     node.finish(handler)
@@ -335,23 +335,23 @@ def test_a_reply_from_version_0_5_is_not_matched_to_another_jobs_question(node, 
 
 
 @pytest.mark.parametrize("is_parallel", [False, True])
-def test_a_reply_from_version_0_5_is_used_only_if_its_position_is_certain(node, is_parallel):
+def test_a_reply_from_version_0_4_is_used_only_if_its_position_is_certain(node, is_parallel):
     async def handler(job):
         await job.step("saved", decline)
         asks = (job.ask(it) for it in "ab")
         replies = await asyncio.gather(*asks) if is_parallel else [await it for it in asks]
         return "".join(it.message for it in replies)
 
-    begin_with_version_0_5(node, "b" if is_parallel else "a")
+    begin_with_version_0_4(node, "b" if is_parallel else "a")
     node.finish(handler)
     assert (node.text, len(node.questions)) == ("ab", 2 if is_parallel else 1)
 
 
 @pytest.mark.parametrize("times_out", [False, True])
 @pytest.mark.parametrize("question", "ab")
-def test_the_claim_verifies_a_wait_from_version_0_5_without_a_read(question, times_out):
+def test_the_claim_verifies_a_wait_from_version_0_4_without_a_read(question, times_out):
     node = FakeNode()
-    begin_with_version_0_5(node, "a", times_out)
+    begin_with_version_0_4(node, "a", times_out)
     node.question, node.messages = node.messages[0], None
     node.run(lambda job: job.ask(question))
     assert node.questions == ([] if question == "a" else ["b"])
@@ -430,20 +430,22 @@ def test_a_compensated_failure_that_is_raised_again_ends_the_job(node, is_parall
 
     node.finish(handler)
     assert (node.state, node.attempts) == ("failed", 1)
-    assert node.level == 11 or "RetryLater to run 'charge'" in node.bodies("fail")[0]["detail"]
+    assert node.level == 11 or "from the error of 'charge'" in node.bodies("fail")[0]["detail"]
 
 
-def test_only_retry_later_runs_a_reported_failure_again(node):
+def test_only_retry_later_with_a_cause_runs_a_reported_failure_again(node):
     async def handler(job):
         try:
             return await job.step("call", decline if job.attempt == 1 else lambda: "done")
-        except ConnectionError:
+        except ConnectionError as error:
             await job.step("report", int)
-            raise (ValueError if job.attempt < 3 else RetryLater)(1)  # noqa: B904
+            if job.attempt == 3:
+                raise RetryLater(1) from error
+            raise (ValueError if job.attempt == 1 else RetryLater)(1)  # noqa: B904
 
     node.finish(handler)
     assert (node.text, node.attempts) == ("done", 4)
-    assert node.level == 11 or "RetryLater to run 'call'" in node.bodies("fail")[0]["detail"]
+    assert node.level == 11 or "from the error of 'call'" in node.bodies("fail")[0]["detail"]
 
 
 @pytest.mark.parametrize(("names", "error"), [("aaa", ValueError), ("abc", RetryLater)])
@@ -457,6 +459,46 @@ def test_a_loop_of_failed_tries_begins_again_in_the_next_attempt(node, names, er
 
     node.finish(handler)
     assert (node.text, node.attempts) == ("A", 2)
+
+
+@pytest.mark.parametrize("fallback", ["cause", "pending", "question", "unreached"])
+def test_retry_later_keeps_the_failure_before_a_fallback(node, fallback):
+    def pending():
+        raise RetryLater(1)
+
+    async def handler(job):
+        with suppress(ConnectionError):
+            return await job.step("a", decline if job.attempt == 1 else lambda: "paid twice")
+        if job.attempt == 3:
+            return "paid once"
+        try:
+            await job.step("b", pending if fallback == "pending" else decline)
+        except ConnectionError as error:
+            if fallback == "cause":
+                raise RetryLater(1) from error
+        if job.attempt == 1:
+            await (job.ask("By invoice?") if fallback == "question" else job.step("c", int))
+        raise RetryLater(1)
+
+    node.finish(handler)
+    assert node.text == "paid once"
+
+
+def test_a_failure_is_reported_although_another_step_hangs(node):
+    node.run(lambda job: asyncio.gather(job.step("a", asyncio.Future), job.step("b", decline)))
+    assert node.state == "fail"
+
+
+@pytest.mark.parametrize("base", [dict, list, tuple, object])
+def test_a_question_runs_no_code_of_its_tasks_arguments(node, base):
+    class Lazy(base):
+        __iter__ = items = __class__ = property(lambda _: decline())
+
+    async def tool(job, argument):
+        await job.ask("Sure?")
+
+    node.run(lambda job: asyncio.create_task(tool(job, Lazy())))
+    assert node.questions == ["Sure?"]
 
 
 def test_a_step_that_lost_to_a_timer_loses_in_the_replay(node):
@@ -498,7 +540,7 @@ def test_a_wrapped_failure_runs_again_if_only_a_sibling_has_continued(node):
     assert (node.state, node.attempts) == ("complete", 2)
 
 
-def test_version_0_5_sees_no_failure_and_its_result_replaces_one(node):
+def test_version_0_4_sees_no_failure_and_its_result_replaces_one(node):
     async def handler(job):
         with suppress(ConnectionError):
             return await job.step("card", decline)

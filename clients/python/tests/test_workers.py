@@ -188,6 +188,13 @@ async def test_mistakes_fail_the_job_without_another_attempt(accord, channel):
             assert (await channel.get(job.reply_seq)).failed
 
 
+@pytest.fixture
+def frequent_heartbeats(monkeypatch):
+    """A short lease would have them too, but could expire on a busy machine."""
+    monkeypatch.setattr("accord_client._lease._HEARTBEAT_S_MAX", 0.2)
+
+
+@pytest.mark.usefixtures("frequent_heartbeats")
 async def test_stop_cancels_the_handler_and_keeps_the_text(accord, channel):
     cancelled = asyncio.Future()
 
@@ -198,7 +205,7 @@ async def test_stop_cancels_the_handler_and_keeps_the_text(accord, channel):
         finally:
             cancelled.set_result(job.cancelled)
 
-    async with work(accord, channel, handler, lease_ms=3000):
+    async with work(accord, channel, handler):
         command = await channel.send("/bot go")
         job = await has_text(channel, command, "So far")
         await channel.cancel_job(command.id)
@@ -207,6 +214,7 @@ async def test_stop_cancels_the_handler_and_keeps_the_text(accord, channel):
     assert (reply.message, reply.interrupted) == ("So far", True)
 
 
+@pytest.mark.usefixtures("frequent_heartbeats")
 async def test_a_stopping_worker_finishes_its_jobs_and_claims_no_more(accord, channel):
     started, finish = asyncio.Queue(), asyncio.Event()
 
@@ -216,7 +224,7 @@ async def test_a_stopping_worker_finishes_its_jobs_and_claims_no_more(accord, ch
         return "done"
 
     commands = [await channel.send(f"/bot {number}") for number in range(3)]
-    async with work(accord, channel, handler, concurrency=2, lease_ms=3000) as worker:
+    async with work(accord, channel, handler, concurrency=2) as worker:
         running = {await started.get(), await started.get()}
         command = next(it for it in commands if it.id in running)
         first = await job_when(channel, command, lambda job: job.lease_expires_at)

@@ -63,12 +63,12 @@ def marks_of(branch: object, run: object) -> list[str]:
     return [] if runs and run not in runs else list(dict.fromkeys(marks))
 
 
-def string_arguments(branch: object) -> list[str]:
+def string_arguments(branch: object) -> list[Any]:
     """Returns those of the innermost function that has any, in the module that is asking."""
     frames = _handler_frames(branch)
     for frame in frames:
         names, _, _, variables = inspect.getargvalues(frame)
-        strings = [it for it in map(variables.get, names) if isinstance(it, str)]
+        strings = [it for it in map(variables.get, names) if issubclass(type(it), str)]
         if strings and frame.f_globals is frames[0].f_globals:
             return strings
     return []
@@ -83,8 +83,10 @@ def _handler_frames(branch: object) -> list[FrameType]:
 
 
 def _members(value: Any) -> list[tuple[object, object]]:
-    if issubclass(type(value), list | tuple):
-        return list(enumerate(islice(value, _MEMBERS_MAX)))
+    # The methods of a subclass could fail, or load data.
+    for base in (list, tuple):
+        if issubclass(type(value), base):
+            return list(enumerate(islice(base.__iter__(value), _MEMBERS_MAX)))
     if not issubclass(type(value), dict):
         try:
             # The default state has both `__dict__` and the slots.
@@ -92,7 +94,7 @@ def _members(value: Any) -> list[tuple[object, object]]:
         except Exception:
             return []
         value = (state[0] or {}) | state[1] if isinstance(state, tuple) else state or {}
-    return [it for it in list(islice(value.items(), _MEMBERS_MAX)) if type(it[0]) is str]
+    return [it for it in list(islice(dict.items(value), _MEMBERS_MAX)) if type(it[0]) is str]
 
 
 def _stack(branch: object) -> list[FrameType]:

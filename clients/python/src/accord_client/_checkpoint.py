@@ -1,6 +1,6 @@
 """The stored form of a job's finished steps and waits. No I/O.
 
-Workers of version 0.5 may share the queue. They copy `steps` and `answers` into their checkpoints
+Workers of version 0.4 may share the queue. They copy `steps` and `answers` into their checkpoints
 and drop unknown members, so everything newer is in one reserved entry of `steps`.
 """
 

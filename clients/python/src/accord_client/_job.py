@@ -4,7 +4,6 @@ import asyncio
 import inspect
 import logging
 import sys
-import time
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -79,7 +78,7 @@ class AsyncJob(JobFields):
         self._steps = checkpoint.steps
         self._run = self._waits = checkpoint.waits
         self._writer = AnswerWriter(lease, request, checkpoint.text_bytes)
-        self._began_at = time.monotonic()
+        self._began_at = asyncio.get_running_loop().time()
         # The number of running steps and other calls that a new wait must not cut short.
         self._busy = 0
         # The number of replayed calls that wait for another branch.
@@ -331,7 +330,7 @@ class AsyncJob(JobFields):
             record = save_exception(error)
             output |= self._order.end(name)
         elif isinstance(error, asyncio.CancelledError):
-            record = {"cancelled_s": round(time.monotonic() - self._began_at, 3)}
+            record = {"cancelled_s": round(asyncio.get_running_loop().time() - self._began_at, 3)}
         else:
             return
         self._steps.fail(name, error, record | {"output": output}, is_saved=False)

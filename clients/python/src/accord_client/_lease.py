@@ -46,13 +46,14 @@ class Lease:
         self.is_released = False
         self.on_lost: Callable[[], object] = lambda: None
         self._http = http
+        self._now = asyncio.get_running_loop().time
         self._path = "/api/servers/{}/channels/{}/jobs/{}".format(*ids)
         self._headers = {"Accord-Lease": secret, "Content-Type": "application/json"}
         self._is_length_known = length_ms is not None
         self._length_s = _WEBHOOK_LEASE_S if length_ms is None else length_ms / 1000
         # Without a length, the first heartbeat is sent at once to learn it.
         self._interval_s = self._length_s / _HEARTBEATS_PER_LEASE if length_ms else 0
-        self._renewed_at = time.monotonic()
+        self._renewed_at = self._now()
         self._next_claim: NextClaim | None = None
         self._revision = 0
         self._clock_error_s = 0.0
@@ -75,7 +76,7 @@ class Lease:
         async with self._turn:
             self.check()
             try:
-                async with asyncio.timeout(self._renewed_at + self._length_s - time.monotonic()):
+                async with asyncio.timeout(self._renewed_at + self._length_s - self._now()):
                     response = await self._send(action, content)
             except TimeoutError:
                 raise self.lose("the lease has expired, because no node renewed it") from None
@@ -89,7 +90,7 @@ class Lease:
                 if next_claim and (claim := await next_claim):
                     self._headers["Accord-Lease"] = claim["lease"]
             finally:
-                self._renewed_at = time.monotonic()
+                self._renewed_at = self._now()
                 self.is_released = action in _FINAL_ACTIONS and not claim
                 if self.is_released:
                     self.ended.set()
@@ -119,8 +120,8 @@ class Lease:
         try:
             while self.is_held:
                 due = self._renewed_at + min(self._interval_s, _HEARTBEAT_S_MAX)
-                if due > time.monotonic():
-                    await asyncio.sleep(due - time.monotonic())
+                if due > self._now():
+                    await asyncio.sleep(due - self._now())
                 else:
                     await self.act("heartbeat", {})
         except AccordError as error:

@@ -1,4 +1,4 @@
-"""Finds the questions that version 0.5 has posted, because its checkpoints have only replies."""
+"""Finds the questions that version 0.4 has posted, because its checkpoints have only replies."""
 
 from ._errors import AccordError
 from ._history import History

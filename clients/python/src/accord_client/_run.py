@@ -33,6 +33,8 @@ _DETAIL_CHARS_MAX = 500
 _RETRY_AFTER_MS_MAX = 3_600_000
 # Bounds each wait at the end of a run: for a node, and for the handler.
 CLEANUP_S_MAX = 5.0
+# The time for a failed handler's other steps. One of them may be waiting for the failed step.
+_FAILING_S_MAX = 300.0
 # The cluster would refuse the same action in every attempt.
 _PERMANENT_STATUSES = (400, 403, 413, 422)
 # A node below feature level 12 does not tell its limit. This is its default.
@@ -122,7 +124,9 @@ class _Run:
         idle = asyncio.create_task(self._job._until_idle())
         ending = asyncio.create_task(self._lease.ended.wait())
         try:
-            await asyncio.wait([idle, ending], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(
+                [idle, ending], timeout=_FAILING_S_MAX, return_when=asyncio.FIRST_COMPLETED
+            )
         finally:
             idle.cancel()
             ending.cancel()
@@ -149,8 +153,7 @@ class _Run:
             # The next attempt would repeat a parallel step that is not saved.
             await self._await_steps()
             try:
-                later = _find(RetryLater, error) is not None
-                advice = self._checkpoint.steps.forget_uncaught(error, retries_later=later)
+                advice = self._checkpoint.steps.forget_uncaught(error, _find(RetryLater, error))
             except ReplayError as fatal:
                 error, retry = fatal, False
         self._writer.close()

@@ -1,9 +1,14 @@
 """The saved steps of a job, and the changes that the cluster does not have yet. No I/O.
 
 A step's record has its `value` and its output. Its earlier `failures` are in another
-record, because version 0.5 expects a value under the step's name. A failure is saved before the
+record, because version 0.4 expects a value under the step's name. A failure is saved before the
 next step or wait, which may be its fallback. If it ends the handler after all, it is removed,
 unless the handler has acted on it and does not raise RetryLater.
+
+A failure's record has flags, because a later run may end before it repeats what followed:
+- `is_followed`: another step or a question has begun.
+- `is_handled`: that was in a branch that knew of the failure.
+- `is_settled`: a step has succeeded since, or a question has begun.
 """
 
 import asyncio
@@ -11,7 +16,7 @@ from collections import Counter
 from dataclasses import dataclass
 from weakref import WeakSet
 
-from ._errors import ReplayError, RetryLater
+from ._errors import ReplayError
 from ._failures import has_saved_type, text_of
 from ._json import Json
 
@@ -28,8 +33,6 @@ class _Failure:
     earlier: int
     # The tasks that were running beside it, and so continue without knowing of it.
     siblings: WeakSet[object]
-    # The other steps that have begun since, in this run. None stands for a question.
-    followers: set[str | None]
 
 
 class Steps:
@@ -52,6 +55,8 @@ class Steps:
         return next(iter(self._saved_failures(name)[self._failure_counts[name] :]), None)
 
     def succeed(self, name: str, record: Json) -> None:
+        for it in self._failures:
+            self._flag(it, "is_settled")
         self.keep_failures(self._begun[name])
         failures = self._saved_failures(name)
         self.records[name] = record
@@ -67,7 +72,7 @@ class Steps:
         earlier = self._begun.pop(name)
         self._failure_counts[name] += 1
         siblings = WeakSet[object](asyncio.all_tasks() - {asyncio.current_task()})
-        self._failures.append(_Failure(name, error, record, is_saved, earlier, siblings, set()))
+        self._failures.append(_Failure(name, error, record, is_saved, earlier, siblings))
 
     def follow(self, name: str | None, branch: object, handled: BaseException | None) -> None:
         """Notes that a step or a question begins. `branch` is None for the handler's own."""
@@ -75,15 +80,12 @@ class Steps:
         for it in self._failures:
             if it.step == name:
                 continue
-            it.followers.add(name)
+            self._flag(it, "is_followed")
             is_sibling = branch in it.siblings or not isinstance(branch, asyncio.Task | None)
-            flags = (
-                {"is_followed"} if is_sibling and it not in chain else {"is_followed", "is_handled"}
-            )
-            if flags - it.record.keys():
-                it.record.update(dict.fromkeys(flags, True))
-                if it.is_saved:
-                    self._set_failures(it.step, self._saved_failures(it.step))
+            if it in chain or not is_sibling:
+                self._flag(it, "is_handled")
+            if name is None or self.records.get(name):
+                self._flag(it, "is_settled")
 
     def keep_failures_before(self, name: str) -> None:
         # Another try of the same step is not a fallback.
@@ -105,28 +107,37 @@ class Steps:
     def forget_failure(self, name: str, record: Json) -> None:
         self._set_failures(name, [it for it in self._saved_failures(name) if it is not record])
 
-    def forget_uncaught(self, error: BaseException, *, retries_later: bool) -> str:
+    def forget_uncaught(self, error: BaseException, later: BaseException | None) -> str:
         """Lets the next attempt run the steps whose failures have ended the handler.
 
+        `later` is the RetryLater within the error, if it has one.
         Returns advice if a failure stays. Raises ReplayError if each replay would raise it again.
         """
         causes, advice = self._behind(error, with_context=False), ""
         chain = self._behind(error, with_context=True)
+        retries_all = later and not (later.__cause__ or causes)
         for it in self._failures:
             if it in causes and not has_saved_type(it.error, it.record):
                 raise ReplayError("a step's exception cannot be rebuilt", it.step)
-            has_result = any(self.records.get(name) for name in (it.step, *it.followers) if name)
-            is_last = not it.record.get("is_followed") or (retries_later and it.followers)
+            is_settled = it.record.get("is_settled")
+            is_last = not (it.record.get("is_followed") or self.records.get(it.step))
             is_uncaught = it in chain and not it.record.get("is_handled")
-            if is_uncaught or (retries_later and it in causes) or (is_last and not has_result):
+            is_requested = (later and it in causes) or (retries_all and not is_settled)
+            if is_last or is_uncaught or is_requested:
                 if it.is_saved:
                     self.forget_failure(it.step, it.record)
-            elif it.record.get("is_handled") and (it in chain or not has_result):
-                advice = f"raise RetryLater to run {it.step!r} again"
+            elif it.record.get("is_handled") and (it in chain or not is_settled):
+                advice = f"raise RetryLater from the error of {it.step!r} to run it again"
                 if it in causes:
                     reason = "a step has failed, and the handler has already acted on that"
                     raise ReplayError(reason, advice, text_of(error)) from error
         return advice
+
+    def _flag(self, failure: _Failure, flag: str) -> None:
+        if flag not in failure.record:
+            failure.record[flag] = True
+            if failure.is_saved:
+                self._set_failures(failure.step, self._saved_failures(failure.step))
 
     def _behind(self, error: BaseException, *, with_context: bool) -> list[_Failure]:
         """Returns the failures among an error and its causes."""
@@ -137,8 +148,7 @@ class Steps:
             # A failed step may be the fallback of any failure before it.
             earlier = min((it.earlier for it in failures), default=start)
             members = cause.exceptions if isinstance(cause, BaseExceptionGroup) else ()
-            is_implied = isinstance(cause, RetryLater) and not cause.__suppress_context__
-            context = cause.__context__ if with_context or is_implied else None
+            context = cause.__context__ if with_context else None
             for each in (cause.__cause__, context, *members):
                 if each is not None and not any(each is it for it, _ in causes):
                     causes.append((each, earlier))
@@ -147,7 +157,7 @@ class Steps:
     def _saved_failures(self, name: str) -> list[Json]:
         saved = self.records.get(_FAILURES_PREFIX + name, {})
         if self.records.get(name) and not saved.get("has_value"):
-            # Version 0.5 has run the step again, and continued with its result.
+            # Version 0.4 has run the step again, and continued with its result.
             return []
         return list(saved.get("failures", ()))
 

@@ -38,7 +38,7 @@ class Wait:
     # For a question without a key, the marks of its branch, joined by spaces. The first must
     # match even if no other branch has it, because the asker may not have started yet.
     marks: str = ""
-    # True if the last run that waited did not pass it. Its reply is then hidden from version 0.5.
+    # True if the last run that waited did not pass it. Its reply is then hidden from version 0.4.
     is_unused: bool = False
     # True if the run that wrote the stored answer did not reach it.
     is_skipped: bool = False
