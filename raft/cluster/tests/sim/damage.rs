@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
+use accord_raft::ClusterChange;
 use accord_raft::NodeId;
 use accord_raft::sim::Bug;
 use accord_storage::GroupId;
@@ -16,6 +17,7 @@ use accord_storage::sim::random;
 use crate::membership::WAIT_MS_MAX;
 use crate::membership::calm_shape;
 use crate::membership::finish;
+use crate::operator;
 use crate::rejoin;
 use crate::rejoin::Stage;
 use crate::world::Shape;
@@ -184,11 +186,27 @@ fn a_peer_that_missed_the_end_of_a_repair_counts_the_node_after_a_restart() -> R
     finish(&mut world)
 }
 
-/// Returns a cluster that serves, and its channels' groups.
+#[test]
+fn a_lower_replication_keeps_an_intact_copy() -> Result<(), String> {
+    let (mut world, groups) = serving(calm_shape(1, 3, 3, 1))?;
+    for group in groups {
+        damage(&world, 1, group, false);
+    }
+    operator::order(&world, ClusterChange::SetReplication(1));
+    operator::settle(&mut world)?;
+    verify(&mut world, WAIT_MS_MAX)?;
+    finish(&mut world)
+}
+
 fn three_nodes(replication: usize) -> Result<(World, Vec<u64>), String> {
+    serving(calm_shape(1, 3, replication, 0))
+}
+
+/// Returns a cluster that serves, and its channels' groups.
+fn serving(shape: Shape) -> Result<(World, Vec<u64>), String> {
     let mut world = World::new(Shape {
         has_damage: true,
-        ..calm_shape(1, 3, replication, 0)
+        ..shape
     });
     world.acknowledge(20, WAIT_MS_MAX)?;
     let groups = Vec::from_iter(world.common.channels.borrow().iter().map(|it| it.group));

@@ -36,6 +36,7 @@ use crate::api::format;
 use crate::controllers::leadership;
 use crate::controllers::runner::Controller;
 use crate::controllers::runner::Next;
+use crate::controllers::scrub::digests::is_undamaged;
 use crate::groups::Groups;
 use crate::groups::group::GroupHandle;
 use crate::groups::group::Replica;
@@ -156,6 +157,7 @@ impl Driver {
                 .catch_up(group, &replica, &mut change, &placement)
                 .await?;
             if *change.membership() != Membership::single(target) {
+                self.check_remaining(group.id, &placement).await?;
                 change.set_voters(target).await?;
             }
             Ok::<_, Step>(current)
@@ -167,6 +169,23 @@ impl Driver {
             Err(_) => {}
         }
         changed.map(drop)
+    }
+
+    /// A move that makes no new copy must keep an intact one. The replicas that it removes can repair the others first.
+    async fn check_remaining(&self, id: GroupId, placement: &Placement) -> Result<(), Step> {
+        let (voters, target) = (&placement.voters, placement.target());
+        if target.len() >= voters.len() || target.iter().any(|node| !voters.contains(node)) {
+            return Ok(());
+        }
+        for node in target {
+            if is_undamaged(&self.groups, id, *node).await {
+                return Ok(());
+            }
+        }
+        let nodes = format::nodes(target);
+        Err(Step::Failed(format!(
+            "the channel needs a repair on {nodes} first"
+        )))
     }
 
     /// Makes the target's new nodes learners. Returns the nodes that are up to date, once those include the new nodes

@@ -19,6 +19,7 @@ use super::blocking;
 use super::pace::Pace;
 use crate::api::ReadError;
 use crate::api::storage_error;
+use crate::groups::Groups;
 use crate::groups::content_hash;
 use crate::groups::content_hash::HashError;
 use crate::groups::positions;
@@ -76,6 +77,9 @@ impl Scrub {
             return Err("the request has too many groups".into());
         }
         let pinned = self.pin(question.groups).await.map_err(Rejection::of)?;
+        if pinned.iter().all(Result::is_err) {
+            return Ok(pinned.into_iter().filter_map(Result::err).collect());
+        }
         // Each peer waits for its response before it asks again, which limits this queue.
         let _turn = self.digests.acquire().await;
         self.hash(pinned, question.is_urgent)
@@ -238,6 +242,17 @@ impl Scrub {
             Err(error @ HashError::Unreadable(_)) => return Err(storage_error(error)),
         }
         Ok(Digest::Unavailable)
+    }
+}
+
+/// Whether a node has a replica of the group without known damage. Reads none of its data.
+pub(crate) async fn is_undamaged(groups: &Groups, id: GroupId, node: NodeId) -> bool {
+    match groups.ctx.peer(node) {
+        _ if !groups.witness.has_level(super::LEVEL) => true,
+        _ if node == groups.ctx.node() => !groups.ctx.store.is_damaged(id),
+        // A replica that has passed the index responds without a hash.
+        Some(peer) => ask(&peer, vec![(id.0, Some(0))], true).await != [Digest::Unavailable],
+        None => false,
     }
 }
 
