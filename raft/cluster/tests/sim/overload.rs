@@ -131,7 +131,8 @@ fn ten_times_the_capacity_is_refused_early_and_leaves_quiet_channels_alone() -> 
         world.pass(2_000)?;
         let carried = world.carried_to(1);
         world.pass(3_000)?;
-        assert!(slowest_ms(&world, quiet, start + 15_000)? < 400);
+        assert!(slowest_ms(&world, quiet, start + 15_000)? < 500);
+        assert!(slowest_ms(&world, quiet, start + 17_000)? < 200);
         let after = world.carried_to(1) - carried;
         assert!(after < 50_000, "the links still carried {after} bytes");
         assert_eq!(problems(&world, 1), "");
