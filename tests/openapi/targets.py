@@ -164,6 +164,10 @@ class Target:
             case "pullClusterSubscription" | "pullServerSubscription":
                 self.post()
             case name if name.endswith("Batches"):
+                if name.startswith("skip"):
+                    # A batch that is not failing can be skipped only as a repeat.
+                    body = {"receipts": [self.receipt]}
+                    send(self.url, ("POST", f"{self.subscription}/ack"), {"body": body})
                 return {"receipts": [self.receipt]}
         return {}
 

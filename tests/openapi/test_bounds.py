@@ -41,6 +41,7 @@ RULES = {
     r"completeJob body$": "reply would be empty",
     r"completeJob body\.state\.message": "needs the field|cannot have another",
     r"message\.deliver_at": "cannot be scheduled",
+    r"\.supersedes$": "only in a direct conversation with an agent",
     r"putServerAgent body\.(kind|provider|system_prompt|state)": '"provider" is missing|only to a|has shared',
     r"putServerAgent body\.parts": "only to a model whose",
     r"openDirect body\.(former_)?users": "at least one user|Only an import",
